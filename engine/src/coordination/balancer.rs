@@ -1,8 +1,15 @@
-//! Shares named seats evenly among the processes of a fleet. [Shards](super::Shards) and the node's seat host both run on it.
+//! Shares named seats evenly among the processes of a fleet. [Shards](super::Shards) and the node's seat host both run
+//! on it.
 //!
-//! One loop owns the state and never waits for the store itself, so it always reacts. A [`Workload`] says what a held seat does.
-//! Protocol: `docs/internals/shards.md`. Uses [`coordproto::placement`].
-//! Tests: `engine/tests/engine/shards.rs`, `engine/node/src/seats/tests.rs`.
+//! If every node listed the seats to find free ones, one change would read nodes × seats records. So each node only
+//! computes its share, and reports its room to one node, the *placer*, which offers it free seats. An offer is advice:
+//! the seat's lease decides who holds it.
+//!
+//! One loop owns the state. It runs every request in the background and reacts to the result, so a slow store never
+//! blocks it. A [`Workload`] says what a held seat does.
+//!
+//! Uses [`coordproto::placement`]. Protocol: `docs/internals/shards.md`. Tests: `engine/tests/engine/shards.rs`,
+//! `engine/node/src/seats/tests.rs`.
 
 mod claims;
 mod map;
@@ -41,12 +48,13 @@ use crate::store::Store;
 /// How often the balancer checks for silent peers.
 pub const TICK: Duration = Duration::from_secs(1);
 
-/// How often a balancer says that it has joined or withdrawn. A node that misses all of them learns it from a later listing.
-const ANNOUNCEMENTS: u32 = 3;
+/// How many times a balancer announces that it has joined or withdrawn. A node that misses all of them learns it from a
+/// later listing.
+const ANNOUNCEMENT_REPEATS: u32 = 3;
 
 /// The seats to share.
 pub trait Catalog: Send + Sync {
-    /// It grows with each change.
+    /// A number that grows with each change of the catalog.
     fn version(&self) -> u64;
 
     /// The nodes that may hold a seat. `None` if the catalog lacks the seat.
@@ -78,7 +86,7 @@ pub trait Workload<S: Store> {
     /// How readily a seat is given up.
     fn readiness(&self, held: &Self::Held) -> Readiness;
 
-    /// Follows each sweep of the first node that takes seats, in a fleet of this size.
+    /// Called after each sweep on the first node that takes seats, with the size of the fleet.
     fn swept_as_first(&mut self, _nodes: usize) {}
 }
 
@@ -98,7 +106,7 @@ pub enum Recall {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub struct Readiness {
-    /// Whether it ends already.
+    /// Whether its work is already stopping.
     pub is_ending: bool,
     /// Whether no work would have to finish first.
     pub is_idle: bool,
@@ -167,8 +175,9 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     env: Env,
     fleet: Coordination<S>,
     options: Options,
-    /// Whether this node takes no seats, and whether it gives up even those that no other node can take.
+    /// Whether this node takes no new seats.
     is_withdrawn: bool,
+    /// Whether it gives up all seats, even those that no other node can take.
     is_leaving: bool,
     /// The seats that this node holds, by name.
     seats: BTreeMap<String, HeldSeat<W::Held>>,
@@ -180,56 +189,65 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     /// The last known live nodes. They are incomplete until the balancer `has_listed` them.
     nodes: BTreeMap<String, Node>,
     has_listed: bool,
-    /// Those that can be the placer.
+    /// The nodes that can be the placer.
     placers: BTreeSet<String>,
     /// The nodes that have a presence record.
-    names: BTreeSet<String>,
-    /// When the store last answered with these names.
-    named_at: Instant,
-    /// Whether the store was away, and this node has not been in the list since.
-    was_away: bool,
-    /// When the nodes are listed although their names are the same.
-    nodes_at: Instant,
-    /// Until when a node's message counts in place of its presence, which follows a little later.
-    heard: HashMap<String, Instant>,
-    /// When this node gives up seats above its share. A node that has just joined claims none yet.
-    give_at: Instant,
+    present_nodes: BTreeSet<String>,
+    /// When the store last returned `present_nodes`.
+    names_read_at: Instant,
+    /// Whether the store was unreachable, and this node's presence has not been seen since.
+    store_was_away: bool,
+    /// When the nodes are listed again, even if their names have not changed.
+    relist_nodes_at: Instant,
+    /// The nodes that have announced themselves, and until when that counts in place of a presence record.
+    announced_until: HashMap<String, Instant>,
+    /// From when this node gives up seats above its share. It waits for a node that has just joined, which claims none
+    /// yet.
+    give_surplus_at: Instant,
     /// When this node may claim seats. `None` while it is missing from the fleet's list.
     settling: Option<Settling>,
     /// Seats that this node lost, and until when it leaves them to others.
     resting: HashMap<String, Instant>,
     /// Everything that runs in the background.
-    work: FuturesUnordered<BoxFuture<'static, Event<S>>>,
+    background: FuturesUnordered<BoxFuture<'static, BackgroundResult<S>>>,
     to_all_nodes: Messages,
     to_this_node: Messages,
     tick_at: Instant,
-    /// When the next sweep begins, and the next regular one. An event may ask for a sweep in between.
+    /// When the next sweep begins. An event may move it before the next regular one.
     sweep_at: Instant,
     regular_sweep_at: Instant,
     is_sweeping: bool,
-    /// Messages that are being sent. The last one tells the other nodes to take this node's share, so a leaving node waits for it.
-    sending: usize,
-    /// How often it still says whether it takes seats.
-    announcements: u32,
+    /// How many messages are being sent. A leaving node waits for them, because the last one tells the other nodes to
+    /// take its share.
+    messages_in_flight: usize,
+    /// How many more times this node announces whether it takes seats.
+    announcements_left: u32,
 }
 
+/// A held seat, with what the workload keeps for it.
 struct HeldSeat<H> {
     /// The number of its claim. A later claim has a higher one.
     number: u64,
     state: H,
 }
 
-/// The end of background work.
-enum Event<S: Store> {
+/// The result of one piece of background work.
+enum BackgroundResult<S: Store> {
     Names(Result<BTreeSet<String>, Error>),
     Nodes(Result<Vec<LeaseView>, Error>),
     Seats(Result<HashMap<String, Place>, Error>),
-    Claimed(String, Result<Acquire<S>, Error>),
-    Ended(String, Ended),
+    Claimed {
+        seat: String,
+        answer: Result<Acquire<S>, Error>,
+    },
+    Ended {
+        seat: String,
+        ended: Ended,
+    },
     /// A message was sent.
     Sent,
     /// A message of this balancer to itself.
-    Own(Message),
+    ToSelf(Message),
     LookedAhead(Result<(), Error>),
 }
 
@@ -258,23 +276,23 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             nodes: BTreeMap::new(),
             has_listed: false,
             placers: BTreeSet::new(),
-            names: BTreeSet::new(),
-            named_at: now,
-            was_away: false,
-            nodes_at: now,
-            heard: HashMap::new(),
-            give_at: now,
+            present_nodes: BTreeSet::new(),
+            names_read_at: now,
+            store_was_away: false,
+            relist_nodes_at: now,
+            announced_until: HashMap::new(),
+            give_surplus_at: now,
             settling: None,
             resting: HashMap::new(),
-            work: FuturesUnordered::new(),
+            background: FuturesUnordered::new(),
             to_all_nodes: Messages::new(fleet.broadcast().clone(), SUBJECT.to_owned()),
             to_this_node: Messages::new(fleet.broadcast().clone(), subject_of(fleet.node())),
             tick_at: now,
             sweep_at: now,
             regular_sweep_at: now,
             is_sweeping: false,
-            sending: 0,
-            announcements: 0,
+            messages_in_flight: 0,
+            announcements_left: 0,
             fleet,
         };
         balancer.spread_sweeps();
@@ -285,7 +303,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub async fn step(&mut self) -> Step {
         let wake_at = self.wake_at();
         tokio::select! {
-            Some(event) = self.work.next() => {
+            Some(event) = self.background.next() => {
                 self.react(event);
                 Step::Reacted
             }
@@ -325,17 +343,17 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
     }
 
-    fn react(&mut self, event: Event<S>) {
+    fn react(&mut self, event: BackgroundResult<S>) {
         match event {
-            Event::Names(names) => self.found_names(names),
-            Event::Nodes(nodes) => self.found_nodes(nodes),
-            Event::Seats(seats) => self.found_seats(seats),
-            Event::Claimed(handle, answer) => self.claimed(handle, answer),
-            Event::Ended(handle, ended) => self.ended(handle, ended),
-            Event::Sent => self.sending -= 1,
-            Event::Own(message) => self.hear(message),
-            Event::LookedAhead(Ok(())) => {}
-            Event::LookedAhead(Err(error)) => {
+            BackgroundResult::Names(names) => self.found_names(names),
+            BackgroundResult::Nodes(nodes) => self.found_nodes(nodes),
+            BackgroundResult::Seats(seats) => self.found_seats(seats),
+            BackgroundResult::Claimed { seat, answer } => self.claimed(seat, answer),
+            BackgroundResult::Ended { seat, ended } => self.ended(seat, ended),
+            BackgroundResult::Sent => self.messages_in_flight -= 1,
+            BackgroundResult::ToSelf(message) => self.hear(message),
+            BackgroundResult::LookedAhead(Ok(())) => {}
+            BackgroundResult::LookedAhead(Err(error)) => {
                 tracing::debug!(target: "crewlet::seats::host", %error, "offered_seats_unread")
             }
         }
@@ -344,7 +362,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Shares these seats from now on.
     pub fn set_catalog(&mut self, catalog: Option<Arc<dyn Catalog>>) {
         self.groups = catalog.map(Groups::of);
-        self.groups.iter().for_each(|groups| self.placer.follow_catalog(groups));
+        if let Some(groups) = &self.groups {
+            self.placer.follow_catalog(groups);
+        }
         self.claims.resumes_at = None;
         self.plan_again();
         self.place();
@@ -355,10 +375,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.groups.as_ref().map_or(0, |groups| groups.catalog.version())
     }
 
-    /// Sets whether this node takes seats, and tells the other nodes of a change. [`Balancer::plan_again`] acts on it at once.
+    /// Sets whether this node takes seats, and tells the other nodes of a change. [`Balancer::plan_again`] acts on it
+    /// at once.
     pub fn set_withdrawn(&mut self, is_withdrawn: bool) {
         if std::mem::replace(&mut self.is_withdrawn, is_withdrawn) != is_withdrawn {
-            self.announcements = ANNOUNCEMENTS;
+            self.announcements_left = ANNOUNCEMENT_REPEATS;
             self.announce();
         }
     }
@@ -376,17 +397,23 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.is_leaving = true;
         self.set_withdrawn(true);
         self.forget_plan();
-        self.held().for_each(|held| self.workload.recall(held, Recall::Leaving));
+        for held in self.held() {
+            self.workload.recall(held, Recall::Leaving);
+        }
     }
 
     /// Whether every seat has ended after [`Balancer::leave`], and the other nodes know it.
     pub fn has_left(&self) -> bool {
-        self.is_leaving && self.seats_and_claims() == 0 && self.sending == 0 && self.reports.returned.is_empty()
+        self.is_leaving
+            && self.seats_and_claims() == 0
+            && self.messages_in_flight == 0
+            && self.reports.returned.is_empty()
     }
 
-    /// Ends the balancer while work still runs. The leases must outlive that work, so they stay held until the process ends.
+    /// Ends the balancer while work still runs. The leases must outlive that work, so they stay held until the process
+    /// ends.
     pub fn abandon(self) {
-        std::mem::forget(self.work);
+        std::mem::forget(self.background);
     }
 
     /// The seats that this node holds, without those whose claims are under way.
@@ -394,7 +421,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.seats.values().map(|held| &held.state)
     }
 
-    /// One of them.
+    /// What the workload keeps for this seat, if the node holds it.
     pub fn get(&self, seat: &str) -> Option<&W::Held> {
         self.seats.get(seat).map(|held| &held.state)
     }
@@ -404,7 +431,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.seats.len() + self.claims.under_way.len()
     }
 
-    /// The seats that this node holds or claims. It gives up the last ones first: those that end already, then the newest idle ones.
+    /// The seats that this node holds or claims, with those that it would give up first at the end: seats that are
+    /// already stopping, and before them the newest idle ones.
     pub fn handles(&self) -> Vec<&str> {
         let held = self.seats.iter().map(|(handle, held)| (self.workload.readiness(&held.state), held.number, handle));
         let unstarted = Readiness { is_ending: false, is_idle: true };
@@ -416,8 +444,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Tells the other nodes whether this one takes seats, if that has changed lately.
     fn announce(&mut self) {
-        if self.announcements > 0 {
-            self.announcements -= 1;
+        if self.announcements_left > 0 {
+            self.announcements_left -= 1;
             let message = Message::Node { id: self.fleet.node().to_owned(), node: self.own_node(), places: true };
             self.send(SUBJECT.to_owned(), message);
         }
@@ -426,17 +454,17 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     fn send(&mut self, subject: String, message: Message) {
         let env = self.env.clone();
         let broadcast = self.fleet.broadcast().clone();
-        self.sending += 1;
-        self.work.push(Box::pin(async move {
+        self.messages_in_flight += 1;
+        self.background.push(Box::pin(async move {
             message.send(&env, &broadcast, &subject).await;
-            Event::Sent
+            BackgroundResult::Sent
         }));
     }
 
     /// Sends a message to one node. One to this node needs no broker, and is never lost.
     fn send_to(&mut self, node: &str, message: Message) {
         if node == self.fleet.node() {
-            self.work.push(Box::pin(std::future::ready(Event::Own(message))));
+            self.background.push(Box::pin(std::future::ready(BackgroundResult::ToSelf(message))));
         } else {
             self.send(subject_of(node), message);
         }

@@ -64,7 +64,9 @@ impl Beats {
     /// The renewal of the lease with this number and group that follows a write at `sent`.
     pub(super) fn next(
         &self,
-        (id, group, lease): (u64, Option<u8>, &Lease),
+        id: u64,
+        group: Option<u8>,
+        lease: &Lease,
         ttl: Duration,
         sent: Instant,
         now: Instant,

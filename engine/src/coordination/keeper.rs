@@ -1,9 +1,10 @@
 //! Renews the leases of a process until each is released or lost.
 //!
-//! Uses [`crate::lease`]. Tests: in this file, and `tests/src/cases/coordination.rs`.
+//! Each lease is renewed three times within its TTL. A timer for each lease would send lone writes, which cost the
+//! brokers over ten times as much as writes in a burst. So one task checks all leases, and renews those that are due
+//! together. Every process starts its bursts at a random time, so that a fleet spreads them over the interval.
 //!
-//! Each lease is renewed three times within its TTL. Leases with the same TTL are renewed together, in bursts. Every
-//! process starts its bursts at a random time, so that a fleet spreads them over the interval. `beats` has the times.
+//! Uses [`crate::lease`], and `beats` for the times. Tests: in this file, and `tests/src/cases/coordination.rs`.
 
 mod held;
 mod names;
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, pending};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -32,16 +34,18 @@ use crate::store::Store;
 use crate::tasks::{self, Task};
 
 /// The longest wait before an unanswered renewal is sent again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// The longest wait for a slow leader's reply to a burst.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(15);
-/// The most renewals that wait so long: half of a connection's writes in flight. A barrier needs room to find a new leader.
-const WAITING_MAX: usize = 512;
+/// The most renewals that wait for [`REPLY_WAIT_MAX`]. It is half of a connection's writes in flight, which leaves room
+/// for the barrier that finds a new leader.
+const LONG_WAITS_MAX: usize = 512;
 /// How often the clocks are compared. After a suspend, the process notices within this time that its leases may have
 /// expired.
-const CLOCK_CHECK: Duration = Duration::from_secs(1);
-/// How long the brokers get to confirm a lease after a leap of the wall clock. A renewal from before it gets [`RETRY`].
-const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the brokers get to confirm a lease after the wall clock has jumped ahead. A renewal that was sent before
+/// the jump gets [`RETRY_DELAY_MAX`].
+const CLOCK_JUMP_CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Renewals that were sent together, for an observer that measures them.
 pub struct Burst {
@@ -80,7 +84,7 @@ pub struct Renewed {
 
 /// Renews leases. Clones share one task, which ends with the last clone and the last lease.
 pub struct Keeper<S: Store> {
-    shared: Arc<Shared<S>>,
+    shared: Arc<KeeperShared<S>>,
     _task: Arc<Task<()>>,
 }
 
@@ -90,61 +94,71 @@ impl<S: Store> Clone for Keeper<S> {
     }
 }
 
-struct Shared<S: Store> {
+/// What the keeper's task shares with the handles.
+struct KeeperShared<S: Store> {
     env: Env,
     leases: Leases<S>,
     beats: Beats,
     /// The waiters that a release hands its lease to.
     queues: Option<Queues>,
-    kept: Mutex<Kept>,
+    table: Mutex<RenewalTable>,
     /// Wakes the task: a renewal is due earlier than planned.
-    sooner: Notify,
+    due_sooner: Notify,
     observer: Mutex<Option<mpsc::UnboundedSender<Burst>>>,
 }
 
+/// The leases that the keeper renews.
 #[derive(Default)]
-struct Kept {
+struct RenewalTable {
     last_id: u64,
-    leases: HashMap<u64, Entry>,
+    leases: HashMap<u64, KeptLease>,
     /// When the task checks the leases next. `None` before its first check.
     checks_at: Option<Instant>,
     /// The leases up to this id were abandoned, and are never released.
-    abandoned: u64,
+    abandoned_through: u64,
     /// How many leases ended before their holder released them.
     lost: ByClass,
     groups: Groups,
     names: Names,
 }
 
-impl Kept {
-    /// Stops the renewals of a lease, and reports it as lost to its holder. The metrics count it if it `is_loss`.
+impl RenewalTable {
+    /// Stops the renewals of a lease, and tells its holder that it has ended. The metrics count it if it `is_loss`.
     /// Returns whether this call ended it without a loss.
     fn end(&mut self, id: u64, is_loss: bool) -> bool {
         let Some(entry) = self.leases.remove(&id) else { return false };
-        entry.group.inspect(|group| self.groups.leave(*group));
+        if let Some(group) = entry.group {
+            self.groups.leave(group);
+        }
         if is_loss {
             self.count_loss(&entry.handle);
             self.names.note_loss(&entry.handle);
         }
         if entry.handle.has_seats() {
-            // Its seats never return, so the tenure must not either.
+            // This is a presence, and its bound seats are lost with it. End the tenure, so that a later claim cannot
+            // continue it.
             entry.handle.end();
             let ended = self.leases.iter().filter(|(_, seat)| seat.handle.presence().is_some_and(Handle::is_over));
-            Vec::from_iter(ended.map(|(id, _)| *id)).into_iter().for_each(|id| _ = self.end(id, true));
+            let seat_ids = Vec::from_iter(ended.map(|(id, _)| *id));
+            for seat_id in seat_ids {
+                self.end(seat_id, true);
+            }
         }
         entry.lost.send_replace(true);
         !is_loss
     }
 
-    /// Adds the presence to each group's burst. A placer offers a dead node's seats when its presence ends, so none may outlast it.
+    /// Makes the presence due whenever a group of seats is due.
+    ///
+    /// The placer offers a dead node's seats when its presence ends. So no seat may be renewed later than the presence.
     fn advance_presence(&mut self, now: Instant) {
-        let is_planned = |entry: &Entry| !entry.under_way && !entry.is_retry;
-        let is_due = |entry: &Entry| entry.group.is_some() && is_planned(entry) && entry.due <= now;
+        let is_planned = |entry: &KeptLease| !entry.under_way && !entry.is_retry;
+        let is_due = |entry: &KeptLease| entry.group.is_some() && is_planned(entry) && entry.due <= now;
         if self.groups.are_spread() && self.leases.values().any(is_due) {
-            let others = self.leases.values_mut().filter(|entry| entry.group.is_none() && is_planned(entry));
-            for presence in
-                others.filter(|entry| entry.handle.resource().class() == "node" && !entry.handle.has_seats())
-            {
+            let is_presence =
+                |entry: &KeptLease| entry.handle.resource().class() == "node" && !entry.handle.has_seats();
+            let ungrouped = self.leases.values_mut().filter(|entry| entry.group.is_none() && is_planned(entry));
+            for presence in ungrouped.filter(|entry| is_presence(entry)) {
                 presence.due = presence.due.min(now);
             }
         }
@@ -155,20 +169,109 @@ impl Kept {
     }
 }
 
-struct Entry {
+/// One lease, and the plan for its next renewal.
+struct KeptLease {
+    /// The group of an unbound seat, whose seats are renewed in one burst.
     group: Option<u8>,
     handle: Handle,
     ttl: Duration,
+    /// When the next renewal is due.
     due: Instant,
+    /// Whether that renewal repeats one whose result is unknown.
     is_retry: bool,
     under_way: bool,
-    /// When its renewal is overdue, until one succeeds.
+    /// When the brokers' time to confirm the lease ends. It is set from the send of a renewal until one succeeds.
     overdue_at: Option<Instant>,
+    /// Tells the holder that the lease has ended.
     lost: watch::Sender<bool>,
 }
 
+/// One pass over all leases.
+struct LeaseCheck {
+    now: Instant,
+    wall: Timestamp,
+    lease_ttl: Duration,
+    /// The fleet's current TTL of bound seats.
+    seat_ttl: Option<Duration>,
+    /// When this process last saw the leader's clock jump ahead.
+    clock_jumped: Option<Instant>,
+    /// When the next pass must run. Each lease may move it earlier.
+    next_check: Instant,
+}
+
+/// What a pass decides for one lease.
+enum LeaseVerdict {
+    Wait,
+    Renew { is_doubtful: bool },
+    Lost,
+}
+
+impl LeaseCheck {
+    fn check_again_by(&mut self, at: Instant) {
+        self.next_check = self.next_check.min(at);
+    }
+
+    /// Decides about one lease. It makes the renewal due at once if a clock has jumped.
+    fn verdict(&mut self, entry: &mut KeptLease, env: &Env) -> LeaseVerdict {
+        let now = self.now;
+        let handle = &entry.handle;
+        // The keeper watches a presence's deadline for its seats, whose holders may sleep until a later time.
+        let presence_ends = handle.has_seats().then(|| handle.good_until());
+        // A bound seat needs its presence. And if the bucket's age was lowered, the broker deletes the seat's record
+        // before its holder stops.
+        let is_unsupported = handle.presence().is_some_and(Handle::is_over) || handle.seat_ttl() > self.seat_ttl;
+        // A jump of the leader's clock may have deleted a bound seat's record. The placer then waits only a lease TTL,
+        // so a renewal must confirm the seat within half of that.
+        let unconfirmed_jump = self.clock_jumped.filter(|seen| handle.presence().is_some() && handle.written() < *seen);
+        let jump_ends = unconfirmed_jump.map(|seen| seen + self.lease_ttl / 2);
+        // A renewal has found the lease lost. Its holder must not wait for the rest of the burst to learn that.
+        let is_lost = entry.under_way && handle.is_over();
+        if is_lost || is_unsupported || presence_ends.or(jump_ends).is_some_and(|ends| ends <= now) {
+            return LeaseVerdict::Lost;
+        }
+        if let Some(ends) = presence_ends {
+            self.check_again_by(ends);
+        }
+
+        // After a suspension, the lease ends earlier by the wall clock than by the monotonic one.
+        match (handle.earlier_bound(now, self.wall), entry.overdue_at) {
+            (Some(bound), Some(overdue_at)) if bound.max(overdue_at) <= now => return LeaseVerdict::Lost,
+            (Some(bound), Some(overdue_at)) => self.check_again_by(bound.max(overdue_at)),
+            // The planned renewal would come too late.
+            (Some(bound), None) if bound < entry.due + entry.ttl / 6 => entry.due = entry.due.min(now),
+            _ => {}
+        }
+
+        if entry.under_way {
+            return LeaseVerdict::Wait;
+        }
+        if unconfirmed_jump.is_some() && !entry.is_retry {
+            entry.due = entry.due.min(now);
+        }
+        let is_doubtful = handle.own_state(env) == LeaseState::Doubtful;
+        if entry.due <= now || is_doubtful {
+            return LeaseVerdict::Renew { is_doubtful };
+        }
+        self.check_again_by(entry.due);
+        LeaseVerdict::Wait
+    }
+}
+
+/// The result of a [`LeaseCheck`].
+struct DueRenewals {
+    renewals: Vec<Due>,
+    next_check: Instant,
+}
+
+/// How many leases of each class a process holds now, and how many it has lost.
+pub(super) struct LeaseCounts {
+    pub(super) held: ByClass,
+    pub(super) lost: ByClass,
+}
+
 impl<S: Store> Keeper<S> {
-    /// Starts to renew leases, all with one TTL in one burst. The first is at `first`. An `observer` receives every burst.
+    /// Starts to renew leases, all with one TTL in one burst. The first is at `first`. An `observer` receives every
+    /// burst.
     pub fn start(
         env: Env,
         leases: Leases<S>,
@@ -185,13 +288,13 @@ impl<S: Store> Keeper<S> {
         queues: Option<Queues>,
         observer: Option<mpsc::UnboundedSender<Burst>>,
     ) -> Keeper<S> {
-        let shared = Shared {
+        let shared = KeeperShared {
             env,
             leases,
             beats,
             queues,
-            kept: Mutex::default(),
-            sooner: Notify::new(),
+            table: Mutex::default(),
+            due_sooner: Notify::new(),
             observer: Mutex::new(observer),
         };
         let shared = Arc::new(shared);
@@ -205,20 +308,20 @@ impl<S: Store> Keeper<S> {
         bursts
     }
 
-    /// Reserves a name for one task. The store sees the process as one owner, and would grant a second task the same lease.
+    /// Reserves a name for one task. The store sees the process as one owner, and would grant a second task the same
+    /// lease.
     pub(super) fn reserve(&self, name: &str) -> Option<ReservedName<S>> {
         ReservedName::new(&self.shared, name)
     }
 
-    /// The leases that are held now, and those that were lost.
-    pub(super) fn counts(&self) -> (ByClass, ByClass) {
-        let kept = self.shared.kept.lock();
+    pub(super) fn counts(&self) -> LeaseCounts {
+        let table = self.shared.table.lock();
         let mut held = ByClass::default();
-        for Entry { handle, .. } in kept.leases.values() {
+        for KeptLease { handle, .. } in table.leases.values() {
             let is_held = matches!(handle.state(&self.shared.env), LeaseState::Valid { .. });
             held[class_index(handle.resource().class())] += u64::from(is_held);
         }
-        (held, kept.lost)
+        LeaseCounts { held, lost: table.lost }
     }
 
     /// Renews this lease from now on.
@@ -229,14 +332,14 @@ impl<S: Store> Keeper<S> {
     /// As [`Keeper::keep`]. The first renewal is at `first` at the latest.
     pub(super) fn keep_from(&self, handle: Handle, ttl: Duration, first: Option<Instant>) -> Lease<S> {
         let (lost, is_lost) = watch::channel(false);
-        let mut kept = self.shared.kept.lock();
-        kept.last_id += 1;
-        let id = kept.last_id;
+        let mut table = self.shared.table.lock();
+        table.last_id += 1;
+        let id = table.last_id;
         let is_seat = handle.resource().class() == "seat";
-        let group = (self.shared.beats.has_groups && is_seat).then(|| kept.groups.join());
-        let beat = self.shared.beats.next((id, group, &handle), ttl, handle.confirmed(), self.shared.env.now());
+        let group = (self.shared.beats.has_groups && is_seat).then(|| table.groups.join());
+        let beat = self.shared.beats.next(id, group, &handle, ttl, handle.confirmed(), self.shared.env.now());
         let due = first.map_or(beat, |first| first.min(beat));
-        let entry = Entry {
+        let entry = KeptLease {
             group,
             handle: handle.clone(),
             ttl,
@@ -246,24 +349,25 @@ impl<S: Store> Keeper<S> {
             overdue_at: None,
             lost,
         };
-        kept.leases.insert(id, entry);
+        table.leases.insert(id, entry);
         // A check reads every lease, so a burst of claims must not start one each.
-        let is_sooner = kept.checks_at.is_some_and(|at| due < at);
-        drop(kept);
+        let is_sooner = table.checks_at.is_some_and(|at| due < at);
+        drop(table);
         if is_sooner {
-            self.shared.sooner.notify_one();
+            self.shared.due_sooner.notify_one();
         }
         Lease::new(self.clone(), id, handle, is_lost)
     }
 
-    /// Makes the renewals that are due, and then stops like a killed process. Every lease is lost, and expires after its TTL.
+    /// Makes the renewals that are due, and then stops like a killed process. Every lease is lost, and expires after
+    /// its TTL.
     pub async fn abandon(&self) {
-        let (due, _) = self.shared.due();
+        let due = self.shared.take_due().renewals;
         {
-            let mut kept = self.shared.kept.lock();
-            kept.abandoned = kept.last_id;
-            kept.groups = Groups::default();
-            for (_, entry) in kept.leases.drain() {
+            let mut table = self.shared.table.lock();
+            table.abandoned_through = table.last_id;
+            table.groups = Groups::default();
+            for (_, entry) in table.leases.drain() {
                 entry.lost.send_replace(true);
             }
         }
@@ -273,75 +377,60 @@ impl<S: Store> Keeper<S> {
     }
 }
 
-impl<S: Store> Shared<S> {
-    /// The renewals that are due, and the time of the next check.
-    fn due(&self) -> (Vec<Due>, Instant) {
+impl<S: Store> KeeperShared<S> {
+    /// Checks every lease. It ends those that are lost, and marks the due renewals as under way.
+    fn take_due(&self) -> DueRenewals {
         let now = self.env.now();
-        let mut next = now + CLOCK_CHECK;
-        let wall = self.env.wall();
-        let mut due = Vec::new();
-        let mut lapsed = Vec::new();
-        let seat_ttl = self.leases.seat_ttl();
-        let jumped = self.leases.clock_jumped();
-        let mut kept = self.kept.lock();
-        kept.advance_presence(now);
-        for (id, entry) in &mut kept.leases {
-            // The `lost` of a seat may wait for a later time than its presence has.
-            let presence_ends = entry.handle.has_seats().then(|| entry.handle.good_until());
-            // With a lower age, the broker deletes a seat's record before its holder stops.
-            let is_unsupported =
-                entry.handle.presence().is_some_and(Handle::is_over) || entry.handle.seat_ttl() > seat_ttl;
-            // A jump of the leader's clock may have deleted a bound seat's record. The placer waits only a lease TTL.
-            let unconfirmed_jump =
-                jumped.filter(|seen| entry.handle.presence().is_some() && entry.handle.written() < *seen);
-            let jump_ends = unconfirmed_jump.map(|seen| seen + self.leases.lease_ttl() / 2);
-            // A definite loss does not wait for the rest of its burst.
-            let is_lost = entry.under_way && entry.handle.is_over();
-            if is_lost || is_unsupported || presence_ends.or(jump_ends).is_some_and(|ends| ends <= now) {
-                lapsed.push(*id);
-                continue;
-            }
-            next = presence_ends.map_or(next, |ends| next.min(ends));
-            match (entry.handle.earlier_bound(now, wall), entry.overdue_at) {
-                (Some(bound), Some(overdue_at)) if bound.max(overdue_at) <= now => {
-                    lapsed.push(*id);
-                    continue;
+        let mut check = LeaseCheck {
+            now,
+            wall: self.env.wall(),
+            lease_ttl: self.leases.lease_ttl(),
+            seat_ttl: self.leases.seat_ttl(),
+            clock_jumped: self.leases.clock_jumped(),
+            next_check: now + CLOCK_CHECK_INTERVAL,
+        };
+        let mut renewals = Vec::new();
+        let mut lost_ids = Vec::new();
+        let mut table = self.table.lock();
+        table.advance_presence(now);
+        for (id, entry) in &mut table.leases {
+            match check.verdict(entry, &self.env) {
+                LeaseVerdict::Wait => {}
+                LeaseVerdict::Lost => lost_ids.push(*id),
+                LeaseVerdict::Renew { is_doubtful } => {
+                    entry.under_way = true;
+                    entry
+                        .overdue_at
+                        .get_or_insert(now + if is_doubtful { CLOCK_JUMP_CONFIRM_TIMEOUT } else { RETRY_DELAY_MAX });
+                    renewals.push(Due {
+                        id: *id,
+                        group: entry.group,
+                        lease: entry.handle.clone(),
+                        at: entry.due.min(now),
+                        is_retry: entry.is_retry,
+                        ttl: entry.ttl,
+                        is_doubtful,
+                    });
                 }
-                (Some(bound), Some(overdue_at)) => next = next.min(bound.max(overdue_at)),
-                // The planned renewal would come too late.
-                (Some(bound), None) if bound < entry.due + entry.ttl / 6 => entry.due = entry.due.min(now),
-                _ => {}
-            }
-            if entry.under_way {
-                continue;
-            }
-            if unconfirmed_jump.is_some() && !entry.is_retry {
-                entry.due = entry.due.min(now);
-            }
-            let is_doubtful = entry.handle.own_state(&self.env) == LeaseState::Doubtful;
-            if entry.due <= now || is_doubtful {
-                entry.under_way = true;
-                entry.overdue_at.get_or_insert(now + if is_doubtful { CONFIRM_WITHIN } else { RETRY });
-                let Entry { ttl, is_retry, .. } = *entry;
-                due.push(Due {
-                    id: *id,
-                    group: entry.group,
-                    lease: entry.handle.clone(),
-                    at: entry.due.min(now),
-                    is_retry,
-                    ttl,
-                    is_doubtful,
-                });
-            } else {
-                next = next.min(entry.due);
             }
         }
-        lapsed.into_iter().for_each(|id| _ = kept.end(id, true));
-        kept.checks_at = Some(next);
-        drop(kept);
+        for id in lost_ids {
+            table.end(id, true);
+        }
+        table.checks_at = Some(check.next_check);
+        drop(table);
         // The presence goes last, so that a node that shows as alive has sent the renewals of its seats.
-        due.sort_by_cached_key(|due| (due.lease.resource().class() == "node", due.id));
-        (due, next)
+        renewals.sort_by_cached_key(|due| (due.lease.resource().class() == "node", due.id));
+        DueRenewals { renewals, next_check: check.next_check }
+    }
+
+    /// The longest wait before an unanswered renewal is repeated. A bound seat has much time, unless the leader's clock
+    /// has jumped since its last write.
+    fn retry_delay(&self, due: &Due) -> Duration {
+        match due.lease.seat_ttl() {
+            Some(seat_ttl) if self.leases.clock_jumped() <= Some(due.lease.written()) => seat_ttl / 60,
+            _ => RETRY_DELAY_MAX.min(due.ttl / 12),
+        }
     }
 
     /// Renews a burst, and plans the next renewal of each lease. `wait_max` may extend the usual deadline.
@@ -352,70 +441,73 @@ impl<S: Store> Shared<S> {
             let _gone = observer.send(Burst { renewals: due.clone(), sent, results });
         }
         let handles: Vec<Handle> = due.iter().map(|due| due.lease.clone()).collect();
-        let under_way = self.kept.lock().leases.values().filter(|entry| entry.under_way).count();
-        let wait_max = if under_way <= WAITING_MAX { wait_max } else { Duration::ZERO };
-        // The results arrive together, so the wait ends with the first heartbeat or bound of any lease.
+        let under_way = self.table.lock().leases.values().filter(|entry| entry.under_way).count();
+        let wait_max = if under_way <= LONG_WAITS_MAX { wait_max } else { Duration::ZERO };
+        // The burst's results arrive together. So its wait must end before any of its leases is due again or expires.
         let limit = |due: &Due| if due.is_doubtful { sent } else { due.lease.good_until().min(sent + due.ttl / 3) };
         let reply_by = due.iter().map(limit).fold(sent + wait_max, Instant::min);
         let (renewals, cost) = Meter::measure(self.leases.renew_all_through_election(&handles, reply_by)).await;
         // Each renewal is one request. Additional requests count for the first renewal.
-        let mut extra = cost.requests.saturating_sub(handles.len() as u64);
-        // Retries stay one burst, which the brokers store with one sync.
+        let mut extra_requests = cost.requests.saturating_sub(handles.len() as u64);
+        // Retries with the same delay share one time. They stay one burst, which the brokers store with one sync.
         let mut retry_at = HashMap::new();
         let now = self.env.now();
-        let mut kept = self.kept.lock();
+        let mut table = self.table.lock();
         let results = due.into_iter().zip(renewals).map(|(due, renewal)| {
             let next = match &renewal.answer {
-                Ok(Renew::Extended) => Some(self.beats.next((due.id, due.group, &due.lease), due.ttl, sent, now)),
+                Ok(Renew::Extended) => Some(self.beats.next(due.id, due.group, &due.lease, due.ttl, sent, now)),
                 Ok(Renew::Lost) => None,
                 Err(unknown) => {
                     tracing::debug!(resource = %due.lease.resource(), %unknown, "lease_renewal_unanswered");
-                    let half = due
-                        .lease
-                        .seat_ttl()
-                        .filter(|_| self.leases.clock_jumped() <= Some(due.lease.written()))
-                        .map_or_else(|| RETRY.min(due.ttl / 12), |ttl| ttl / 60)
-                        / 2;
+                    let half = self.retry_delay(&due) / 2;
                     let at = *retry_at.entry(half).or_insert_with(|| self.env.now() + half + self.env.jitter(half));
-                    // By the clocks the lease may have expired, and the broker does not confirm it.
+                    // A lease that may have expired, and that the broker does not confirm, is lost.
                     (!due.is_doubtful && due.lease.state(&self.env) != LeaseState::Expired).then_some(at)
                 }
             };
-            match (next, kept.leases.get_mut(&due.id)) {
+            match (next, table.leases.get_mut(&due.id)) {
                 (Some(at), Some(entry)) => {
                     entry.due = at;
                     entry.is_retry = renewal.answer.is_err();
                     entry.under_way = false;
-                    entry.overdue_at.take_if(|_| !entry.is_retry);
-                    entry.group.take_if(|_| due.lease.seat_ttl().is_some()).inspect(|group| kept.groups.leave(*group));
+                    if !entry.is_retry {
+                        entry.overdue_at = None;
+                    }
+                    // A seat that is bound now follows the beat of bound seats.
+                    if let Some(group) = entry.group.take_if(|_| due.lease.seat_ttl().is_some()) {
+                        table.groups.leave(group);
+                    }
                 }
-                _ => _ = kept.end(due.id, true),
+                _ => _ = table.end(due.id, true),
             }
-            Renewed { renewal, requests: 1 + std::mem::take(&mut extra), next }
+            Renewed { renewal, requests: 1 + std::mem::take(&mut extra_requests), next }
         });
         let _unobserved = answered.send(results.collect());
     }
 }
 
-async fn run<S: Store>(shared: Arc<Shared<S>>) {
+/// The keeper's task: checks the leases, sends the bursts, and sleeps until the next check.
+async fn run<S: Store>(shared: Arc<KeeperShared<S>>) {
     let mut bursts = FuturesUnordered::new();
     loop {
-        let (mut due, next) = shared.due();
+        let DueRenewals { renewals: mut due, next_check } = shared.take_due();
         // Every bound seat depends on its presence, which therefore waits for no other renewal.
         let presences = Vec::from_iter(due.extract_if(.., |due| due.lease.has_seats()));
-        bursts.extend(
-            [presences, due].into_iter().filter(|due| !due.is_empty()).map(|due| shared.renew(due, REPLY_WAIT_MAX)),
-        );
-        let burst = async {
+        for burst in [presences, due] {
+            if !burst.is_empty() {
+                bursts.push(shared.renew(burst, REPLY_WAIT_MAX));
+            }
+        }
+        let burst_ends = async {
             if bursts.next().await.is_none() {
                 pending::<()>().await
             }
         };
         tokio::select! {
-            () = shared.env.sleep_until(next) => {}
-            () = shared.sooner.notified() => {}
+            () = shared.env.sleep_until(next_check) => {}
+            () = shared.due_sooner.notified() => {}
             // Bursts run at the same time, so that a slow reply delays no other burst.
-            () = burst => {}
+            () = burst_ends => {}
         }
     }
 }
@@ -448,15 +540,15 @@ mod tests {
             let claim = leases.claim(&LeaseRequest::new(Resource::parse(name).unwrap(), "n1:a", ttl)).await.unwrap();
             let Claim::Held(handle) = claim else { panic!("it is free") };
             let lease = keeper.keep(handle, ttl);
-            env.sleep(CLOCK_CHECK / 100).await;
-            (lease, keeper.shared.kept.lock().checks_at.unwrap())
+            env.sleep(CLOCK_CHECK_INTERVAL / 100).await;
+            (lease, keeper.shared.table.lock().checks_at.unwrap())
         };
         let (_first, planned) = keep("seat:a", leases.lease_ttl()).await;
         let (_second, same) = keep("seat:b", leases.lease_ttl()).await;
         assert_eq!(same, planned);
-        let (short, sooner) = keep("lock:c", CLOCK_CHECK / 2).await;
+        let (short, sooner) = keep("lock:c", CLOCK_CHECK_INTERVAL / 2).await;
         assert!(sooner < planned);
-        env.sleep(CLOCK_CHECK).await;
+        env.sleep(CLOCK_CHECK_INTERVAL).await;
         assert!(short.is_held());
     }
 }

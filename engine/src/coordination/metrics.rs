@@ -39,13 +39,13 @@ impl<S: Store> Coordination<Buckets<S>> {
             read.absorb(&counters.reads);
             list.absorb(&counters.listings);
         }
-        let (held, lost) = self.0.keeper.counts();
+        let leases = self.0.keeper.counts();
         let connection = self.0.store.connection();
         Metrics {
             operations,
             latencies: [lease, write, read, list],
-            held,
-            lost,
+            held: leases.held,
+            lost: leases.lost,
             connection: connection.map(Jetstream::stats).unwrap_or_default(),
             is_connected: connection.is_none_or(Jetstream::connected),
         }

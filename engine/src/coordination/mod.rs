@@ -58,12 +58,16 @@ use crate::bursts::Bursts;
 use crate::clocks::{Clocks, DRIFT};
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
-use crate::lease::{Claim, ClaimMode, Family, Keeping, Lease as Handle, Leases, Refusal};
+use crate::lease::{Claim, ClaimMode, ClaimOptions, Family, Lease as Handle, Leases, Refusal};
 use crate::metrics::answers::Answer;
 use crate::priority::Priority;
 use crate::slots::buckets::Buckets;
 use crate::store::nats::Nats;
 use crate::store::{Bucket, Store, sweep};
+
+/// How soon a seat is first renewed. That renewal copies the fencing token into its record. Until then readers need its
+/// counter, and release 0.1.0 does not see the seat.
+const SEAT_FIRST_RENEWAL_DELAY: Duration = Duration::from_secs(2);
 
 /// The answer to [`Coordination::acquire`].
 #[must_use = "a lease that is dropped is released"]
@@ -88,7 +92,7 @@ pub enum Acquire<S: Store = Buckets<Nats>> {
 /// | appear in a list of live processes | [`announce`](Self::announce) |
 ///
 /// [`metrics`](Self::metrics) follows them. The sections after that serve a Crewlet node.
-pub struct Coordination<S: Store = Buckets<Nats>>(Arc<Inner<S>>);
+pub struct Coordination<S: Store = Buckets<Nats>>(Arc<CoordinationInner<S>>);
 
 impl<S: Store> Clone for Coordination<S> {
     fn clone(&self) -> Self {
@@ -96,9 +100,11 @@ impl<S: Store> Clone for Coordination<S> {
     }
 }
 
-struct Inner<S: Store> {
+/// What the clones of a [`Coordination`] share.
+struct CoordinationInner<S: Store> {
     env: Env,
     node: String,
+    /// The name of this node's presence.
     presence: Resource,
     owner: String,
     prefix: String,
@@ -109,8 +115,10 @@ struct Inner<S: Store> {
     clocks: Clocks,
     leases: Leases<S>,
     keeper: Keeper<S>,
+    /// The lines of waiters, one for each lease.
     queues: Queues,
-    named: Mutex<Option<Named>>,
+    cached_names: Mutex<Option<CachedNames>>,
+    /// The presence that [`Coordination::announce`] last acquired.
     announced: Mutex<Option<Handle>>,
     /// `None` on a handle that has opened only the leases.
     slots: Option<Slots<S>>,
@@ -120,9 +128,9 @@ struct Inner<S: Store> {
 }
 
 /// The last result of [`Coordination::names`].
-struct Named {
+struct CachedNames {
     class: String,
-    asked: Instant,
+    asked_at: Instant,
     names: BTreeSet<String>,
 }
 
@@ -146,8 +154,8 @@ impl<S: Store> Coordination<Buckets<S>> {
         self.0.store.opened()
     }
 
-    /// Deletes old removal markers from every bucket that keeps them, and logs the results. One node of the fleet calls this
-    /// every quarter of an hour.
+    /// Deletes old removal markers from every bucket that keeps them, and logs the results. One node of the fleet calls
+    /// this every quarter of an hour.
     pub async fn sweep_markers(&self) {
         // The log has each bucket's result, and the next sweep repeats what failed.
         let _logged = sweep::coordination_markers(self.0.store.opened(), sweep::MARKER_RETENTION).await;
@@ -156,8 +164,8 @@ impl<S: Store> Coordination<Buckets<S>> {
 
 /// # For a Crewlet node: upkeep on NATS
 impl Coordination {
-    /// Deletes the leases of the classes `seat`, `node` and `worker`, and keeps the fencing counters. Call it only before the
-    /// first claim of the store's only node: another holder would not notice.
+    /// Deletes the leases of the classes `seat`, `node` and `worker`, and keeps the fencing counters. Call it only
+    /// before the first claim of the store's only node: another holder would not notice.
     ///
     /// # Errors
     /// Unknown. The leases then end after their TTL.
@@ -180,16 +188,16 @@ impl Coordination {
     /// # Errors
     /// Unknown, also when one bucket has no leader.
     pub async fn replicas(&self) -> Result<Vec<(String, Vec<ReplicaState>)>, Unknown> {
-        let buckets = self
-            .0
-            .store
-            .opened()
-            .iter()
-            .map(|(_, bucket)| async move { Ok((bucket.name().to_owned(), bucket.replica_states().await?)) });
+        let opened = self.0.store.opened();
+        let buckets = opened.iter().map(|(_, bucket)| async move {
+            let replicas = bucket.replica_states().await?;
+            Ok((bucket.name().to_owned(), replicas))
+        });
         try_join_all(buckets).await
     }
 
-    /// The replicas of one bucket, in one request. A caller that counts `turn` up reads each bucket in turn.
+    /// The replicas of one bucket, in one request. A caller that increments `turn` at each call cycles through all
+    /// buckets.
     ///
     /// # Errors
     /// Unknown, also when the bucket has no leader.
@@ -212,18 +220,20 @@ impl<S: Store> Coordination<S> {
         self.claim(None, request).await
     }
 
+    /// Claims a lease for a task of this process, and starts its renewals. A seat is claimed under `presence`, if
+    /// given.
     async fn claim(&self, presence: Option<&Handle>, request: Request) -> Result<Acquire<S>, Error> {
         let Request { name, ttl, preferred, status } = request;
-        let terms =
-            LeaseRequest { preferred, meta: status, ..LeaseRequest::new(Resource::parse(&name)?, &*self.0.owner, ttl) };
+        let resource = Resource::parse(&name)?;
+        let terms = LeaseRequest { preferred, meta: status, ..LeaseRequest::new(resource, &*self.0.owner, ttl) };
         let reserved = match self.reserve_name(&name) {
             Ok(reserved) => reserved,
             Err(refusal) => return Ok(Acquire::Refused(refusal)),
         };
-        let mode = ClaimMode::with_own_meta(Keeping::Own);
+        let options = ClaimOptions::with_own_meta(ClaimMode::Own);
         let claim = match presence {
-            Some(presence) => Box::pin(self.0.leases.claim_under_as(presence, &terms, mode)).await,
-            None => Box::pin(self.0.leases.claim_as(&terms, mode)).await,
+            Some(presence) => Box::pin(self.0.leases.claim_under_as(presence, &terms, options)).await,
+            None => Box::pin(self.0.leases.claim_as(&terms, options)).await,
         };
         Ok(match claim? {
             Claim::Held(handle) => Acquire::Held(self.keep(handle, ttl, reserved)),
@@ -231,7 +241,8 @@ impl<S: Store> Coordination<S> {
         })
     }
 
-    /// Reserves a lease's name for one claim. It is refused while another task of this process holds or claims the lease.
+    /// Reserves a lease's name for one claim. It is refused while another task of this process holds or claims the
+    /// lease.
     fn reserve_name(&self, name: &str) -> Result<ReservedName<S>, Refusal> {
         self.0.keeper.reserve(name).ok_or_else(|| {
             self.0.leases.count_unsent(Family::Claim, Answer::No);
@@ -242,13 +253,14 @@ impl<S: Store> Coordination<S> {
     /// Renews a granted lease from now on.
     fn keep(&self, handle: Handle, ttl: Duration, reserved: ReservedName<S>) -> Lease<S> {
         let is_seat = handle.resource().class() == "seat";
-        let first = is_seat.then(|| self.0.env.now() + self.0.bursts.align(SHOWN_WITHIN));
-        let mut lease = self.0.keeper.keep_from(handle, ttl, first);
+        let first_renewal = is_seat.then(|| self.0.env.now() + self.0.bursts.align(SEAT_FIRST_RENEWAL_DELAY));
+        let mut lease = self.0.keeper.keep_from(handle, ttl, first_renewal);
         lease.reserved = Some(reserved);
         lease
     }
 
-    /// As [`Coordination::delegated`], with the line of waiters. It serves the node, and is no part of the promised API.
+    /// As [`Coordination::delegated`], with the line of waiters. It serves the node, and is no part of the promised
+    /// API.
     #[doc(hidden)]
     pub fn queued(&self) -> waiters::Queued<'_, S> {
         waiters::Queued(self)
@@ -259,25 +271,27 @@ impl<S: Store> Coordination<S> {
         self.0.leases.delegated()
     }
 
-    /// The names of a class that have a record, in one request. Some may have ended already. A changed result tells that a
-    /// [listing](Coordination::list) is worth its cost.
+    /// The names of a class that have a record, in one request. Some may have ended already. A change of the result
+    /// shows that a [listing](Coordination::list) is worth its cost.
     ///
     /// # Errors
     /// An invalid class, or unknown. Only a cut-off leader gives fewer names, for up to 20 s.
     pub async fn names(&self, class: &str) -> Result<BTreeSet<String>, Error> {
-        let asked = self.0.env.now();
+        let asked_at = self.0.env.now();
         let names = self.0.leases.names(&Class::parse(class)?).await?;
-        *self.0.named.lock() = Some(Named { class: class.to_owned(), asked, names: names.clone() });
+        *self.0.cached_names.lock() = Some(CachedNames { class: class.to_owned(), asked_at, names: names.clone() });
         Ok(names)
     }
 
-    /// As [`Coordination::names`]. If the last such call was for this class and began `within` this time, its result serves.
+    /// As [`Coordination::names`]. It reuses the result of the last such call, if that was for this class and began
+    /// `within` this time.
     ///
     /// # Errors
     /// As [`Coordination::names`].
     pub async fn recent_names(&self, class: &str, within: Duration) -> Result<BTreeSet<String>, Error> {
-        let is_recent = |named: &&Named| named.class == class && self.0.env.now().since(named.asked) < within;
-        let recent = self.0.named.lock().as_ref().filter(is_recent).map(|named| named.names.clone());
+        let is_recent =
+            |cached: &&CachedNames| cached.class == class && self.0.env.now().since(cached.asked_at) < within;
+        let recent = self.0.cached_names.lock().as_ref().filter(is_recent).map(|cached| cached.names.clone());
         match recent {
             Some(names) => Ok(names),
             None => self.names(class).await,
@@ -294,8 +308,8 @@ impl<S: Store> Coordination<S> {
         Ok(own.map(|(resource, _)| resource.name().to_owned()).collect())
     }
 
-    /// The [`Request::preferred`] node of each of these leases that has one, held or not. Any replica answers, so a hint may be
-    /// stale or missing.
+    /// The [`Request::preferred`] node of each of these leases that has one, held or not. Any replica answers, so a
+    /// hint may be stale or missing.
     ///
     /// # Errors
     /// An invalid name, or unknown.
@@ -305,7 +319,8 @@ impl<S: Store> Coordination<S> {
         Ok(hints.into_iter().map(|(resource, node)| (resource.name().to_owned(), node)).collect())
     }
 
-    /// Whether the brokers answer this connection, but have been slow for some seconds. A caller should then start less work.
+    /// Whether the brokers answer this connection, but have been slow for some seconds. A caller should then start less
+    /// work.
     pub fn is_overloaded(&self) -> bool {
         self.0.store.connection().is_some_and(Jetstream::is_overloaded)
     }
@@ -315,7 +330,8 @@ impl<S: Store> Coordination<S> {
         self.0.store.connection().map_or(usual, |connection| connection.distance().allow(usual, requests))
     }
 
-    /// How long this many requests in a row may take because of the distance alone. A queue at the brokers does not raise it.
+    /// How long this many requests in a row may take because of the distance alone. A queue at the brokers does not
+    /// raise it.
     pub fn transit_time(&self, requests: u32) -> Duration {
         self.0
             .store
@@ -328,7 +344,8 @@ impl<S: Store> Coordination<S> {
         &self.0.clocks
     }
 
-    /// Whether the leader's clock has jumped ahead within the last TTL. A seat without a record may then still have a holder.
+    /// Whether the leader's clock has jumped ahead within the last TTL. A seat without a record may then still have a
+    /// holder.
     pub fn seats_may_expire_early(&self) -> bool {
         let now = self.0.env.now();
         let ttl = self.lease_ttl();
@@ -337,7 +354,7 @@ impl<S: Store> Coordination<S> {
 
     /// Releases the leases of a class that another [owner](Coordination::owner) holds, and returns their number.
     ///
-    /// The caller must know that this process has ended. One that still runs would work beside the next holder.
+    /// The caller must know that the owner's process has ended. One that still runs would work beside the next holder.
     ///
     /// # Errors
     /// An invalid class, or unknown: call it again.
@@ -345,7 +362,8 @@ impl<S: Store> Coordination<S> {
         Ok(Box::pin(self.0.leases.release_ended(&Class::parse(class)?, owner)).await?)
     }
 
-    /// Reports each burst of renewals from now on. Keep receiving, or drop the result. A later call replaces the observer.
+    /// Reports each burst of renewals from now on. Keep receiving, or drop the result. A later call replaces the
+    /// observer.
     pub fn observe_renewals(&self) -> tokio::sync::mpsc::UnboundedReceiver<keeper::Burst> {
         self.0.keeper.observe()
     }
@@ -405,6 +423,3 @@ impl Request {
         Request { name: name.into(), ttl: Duration::from_secs(30), preferred: None, status: None }
     }
 }
-
-/// How soon a seat's fencing token is written into its record. Until then readers need its counter, and 0.1.0 misses it.
-const SHOWN_WITHIN: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use super::beats::Beats;
 use super::keeper::Keeper;
 use super::records::Slots;
 use super::waiters::{Peers, Queues};
-use super::{Coordination, Error, Inner, Options};
+use super::{Coordination, CoordinationInner, Error, Options};
 use crate::broker::Cluster;
 use crate::env::Env;
 use crate::jetstream::Jetstream;
@@ -92,7 +92,7 @@ impl<S: Store> Coordination<S> {
             clocks: clocks.clone(),
             connection: store.connection().cloned(),
         });
-        Ok(Coordination(Arc::new(Inner {
+        Ok(Coordination(Arc::new(CoordinationInner {
             keeper: Keeper::with(env.clone(), leases.clone(), beats, Some(queues.clone()), None),
             presence: presence_of(&node)?,
             env,
@@ -105,7 +105,7 @@ impl<S: Store> Coordination<S> {
             clocks,
             leases,
             queues,
-            named: Mutex::default(),
+            cached_names: Mutex::default(),
             announced: Mutex::default(),
             slots,
             store,

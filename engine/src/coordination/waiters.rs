@@ -1,4 +1,11 @@
-//! One line of waiters for each lease, in the order of arrival. Tasks of this process and clients of a node's API share it.
+//! One line of waiters for each lease, in the order of arrival. Tasks of this process and clients of a node's API share
+//! it.
+//!
+//! If every waiter polled, each would cost the brokers requests, and the fastest would win again and again. A queue in
+//! the store would be fair, but would cost each waiter two more writes.
+//!
+//! So processes broadcast their places, and only the fleet's first waiter claims. The order is only a hint: the claim
+//! decides, so a lost message costs time or fairness, and never gives a lease two holders.
 //!
 //! Uses `queue` and [`Successor`](crate::lease::Successor). Protocol: "Waiting in line" in `docs/internals/leases.md`.
 //! Tests: `engine/tests/engine/waiters.rs`, `engine/node/src/http/services/leases/tests`.
@@ -22,24 +29,26 @@ pub use self::queued::Queued;
 use super::Coordination;
 use super::keeper::{Lease, ReservedName};
 use crate::env::{Env, Instant};
-use crate::lease::{Claim, ClaimMode, Handover, Keeping, Lease as Handle, Leases, Release};
+use crate::lease::{Claim, ClaimMode, ClaimOptions, Handover, Lease as Handle, Leases, Release};
 use crate::store::Store;
 
-/// The longest pause between two claims of the first waiter. No message announces an expiry, and any message may be lost.
+/// The longest pause between two claims of the first waiter. No message announces an expiry, and any message may be
+/// lost.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How long a new waiter lets other nodes answer with their places. Only the first of the fleet should take a token.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
+const NEW_WAITER_PAUSE: Duration = Duration::from_millis(5);
 
-/// How often a node's first waiter reads the lease while other nodes are ahead. It learns of an outage from that, and a client
-/// learns that an earlier attempt has won.
+/// How often a node's first waiter reads the lease while other nodes are ahead. The read reveals an outage, and shows a
+/// client that an earlier attempt of its own has won.
 const CHECK_OWNER_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The deadline of a wait without one.
-const ENDLESS: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
+/// Stands in for the deadline of a wait that has no deadline.
+const ENDLESS_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
-/// On average, one release is silent for this much time of holding, and at most one in `SILENT_RELEASE_SHARE`.
+/// On average, one release is [silent](is_release_silent) in this much time of holding.
 const SILENT_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
+/// At most one in this many releases is silent.
 const SILENT_RELEASE_SHARE: u32 = 8;
 
 /// The most requests that may wait in one process.
@@ -80,10 +89,10 @@ impl<E: Into<Error>> From<E> for WaitError {
 }
 
 /// One request for a lease, from its arrival to its answer.
-struct Wait<'a, S: Store> {
+struct WaitingRequest<'a, S: Store> {
     coordination: &'a Coordination<S>,
     terms: &'a LeaseRequest,
-    keeping: Keeping,
+    mode: ClaimMode,
     /// A request that comes again under this name keeps its place.
     caller: Arc<str>,
     until: Instant,
@@ -91,13 +100,19 @@ struct Wait<'a, S: Store> {
     is_stopping: &'a (dyn Fn() -> bool + Sync),
 }
 
+/// The fleet's first waiter, and its reason to claim now.
+struct FirstInLine<'a, 'queues> {
+    waiter: &'a Waiter<'queues>,
+    cue: Cue,
+}
+
 /// The answer to one claim. A task of this process gets the lease's name with its grant.
-struct Claimed<S: Store> {
+struct ClaimAnswer<S: Store> {
     claim: Claim,
     reserved: Option<ReservedName<S>>,
 }
 
-impl<S: Store> Claimed<S> {
+impl<S: Store> ClaimAnswer<S> {
     fn token(&self) -> Option<u64> {
         match &self.claim {
             Claim::Held(lease) => Some(lease.epoch()),
@@ -109,21 +124,22 @@ impl<S: Store> Claimed<S> {
 impl<S: Store> Coordination<S> {
     /// Waits in line for a lease that has its own deadline.
     pub(super) async fn wait_in_line(&self, terms: &LeaseRequest) -> Result<Lease<S>, Error> {
-        // A request that lines up makes no claim for a long time.
+        // A request in line may make no claim for a long time, so bad terms must be found now.
         self.0.leases.check_terms(terms)?;
         loop {
-            let wait = Wait {
+            let wait = WaitingRequest {
                 coordination: self,
                 terms,
-                keeping: Keeping::Own,
-                // All tasks have one owner, and a task must not get the place that another has left.
+                mode: ClaimMode::Own,
+                // All tasks share one owner name. The task's id keeps one task from getting the place that another has
+                // left.
                 caller: format!("{:?}", tokio::task::try_id()).into(),
-                until: self.0.env.now() + ENDLESS,
+                until: self.0.env.now() + ENDLESS_WAIT,
                 limits: WaitLimits { of_one_lease: usize::MAX, of_all_leases: usize::MAX },
                 is_stopping: &|| false,
             };
             match wait.run().await {
-                Ok(Claimed { claim: Claim::Held(handle), reserved: Some(mut reserved) }) => {
+                Ok(ClaimAnswer { claim: Claim::Held(handle), reserved: Some(mut reserved) }) => {
                     reserved.listening = self.0.queues.held_here(terms.resource.name(), handle.epoch());
                     return Ok(self.keep(handle, terms.ttl, reserved));
                 }
@@ -135,7 +151,7 @@ impl<S: Store> Coordination<S> {
     }
 }
 
-impl<S: Store> Wait<'_, S> {
+impl<S: Store> WaitingRequest<'_, S> {
     fn env(&self) -> &Env {
         &self.coordination.0.env
     }
@@ -148,14 +164,16 @@ impl<S: Store> Wait<'_, S> {
         &self.coordination.0.leases
     }
 
-    /// Claims the lease, and tries again up to `until`. Dropping the future ends the wait, and rolls a claim under way back.
-    async fn run(&self) -> Result<Claimed<S>, WaitError> {
+    /// Claims the lease, and tries again up to `until`. Dropping the future ends the wait, and rolls a claim under way
+    /// back.
+    async fn run(&self) -> Result<ClaimAnswer<S>, WaitError> {
         let name = self.terms.resource.name();
         let join = || self.queues().join(name, self.caller.clone(), self.limits);
-        // A client's repeat may find its own lease, so it does not line up behind those who wait for that.
+        // A client that repeats a request may hold the lease already. It must not line up behind the waiters for its
+        // own lease.
         let lines_up = self.env().now() < self.until
             && self.queues().has_waiters(name)
-            && (self.keeping == Keeping::Own || !self.leases().delegated().names_owner(self.terms).await?);
+            && (self.mode == ClaimMode::Own || !self.leases().delegated().names_owner(self.terms).await?);
         let waiter = if lines_up && let Ok(waiter) = join() {
             waiter
         } else {
@@ -168,86 +186,94 @@ impl<S: Store> Wait<'_, S> {
         Box::pin(self.advance_in_line(waiter)).await
     }
 
-    async fn advance_in_line(&self, mut waiter: Waiter<'_>) -> Result<Claimed<S>, WaitError> {
+    /// Waits until this request is its node's first, and claims whenever it is the fleet's first.
+    async fn advance_in_line(&self, mut waiter: Waiter<'_>) -> Result<ClaimAnswer<S>, WaitError> {
         let env = self.env();
-        let mut checked = env.now();
-        let mut pause = self.queues().peers().allow(FIRST_PAUSE, 1);
+        let mut owner_checked_at = env.now();
+        let mut pause = self.queues().peers().allow(NEW_WAITER_PAUSE, 1);
         loop {
             let _late = env.within(self.until, waiter.front()).await;
             if (self.is_stopping)() {
                 return Err(WaitError::Stopping);
             }
-            // A request whose time is over may not be the first, so it must not take the first one's cue.
+            // A request whose deadline has passed may not be first in line, so it must not consume the first waiter's
+            // cue.
             let cue = if env.now() < self.until { waiter.cue(self.until.min(env.now() + pause)).await } else { None };
             pause = match cue {
-                // If another claim came first, this one has prepared nothing yet.
+                // If the claim after a release is refused, it has prepared nothing for the next handover. So claim
+                // again at once.
                 Some(Cue::Released) => Duration::ZERO,
                 _ => POLL_INTERVAL / 2 + env.jitter(POLL_INTERVAL / 2),
             };
-            let claimed = match cue {
-                Some(cue) => waiter.staying(Box::pin(self.claim(Some((&waiter, cue))))).await,
+            let answer = match cue {
+                Some(cue) => waiter.staying(Box::pin(self.claim(Some(FirstInLine { waiter: &waiter, cue })))).await,
                 None if env.now() >= self.until => self.claim(None).await,
-                None if env.now() < checked + CHECK_OWNER_INTERVAL => continue,
+                None if env.now() < owner_checked_at + CHECK_OWNER_INTERVAL => continue,
                 None => {
                     let names_owner = self.leases().delegated().names_owner(self.terms).await?;
-                    checked = env.now();
-                    // For a task, the owner in the record is another task of its process.
-                    if !names_owner || self.keeping == Keeping::Own {
+                    owner_checked_at = env.now();
+                    // Only a client can find its own earlier grant here. For a task, that owner is another task of its
+                    // process.
+                    if !names_owner || self.mode == ClaimMode::Own {
                         continue;
                     }
                     self.claim(None).await
                 }
             };
             waiter.note_claim();
-            let claimed = claimed?;
-            if let Some(token) = claimed.token() {
+            let answer = answer?;
+            if let Some(token) = answer.token() {
                 waiter.granted(token);
             }
-            if claimed.token().is_some() || env.now() >= self.until {
-                return Ok(claimed);
+            if answer.token().is_some() || env.now() >= self.until {
+                return Ok(answer);
             }
         }
     }
 
-    /// One claim: of the fleet's first waiter with its cue, or outside the line.
-    async fn claim(&self, first: Option<(&Waiter<'_>, Cue)>) -> Result<Claimed<S>, Error> {
+    /// Makes one claim. The fleet's first waiter passes its place and its cue, and a claim outside the line passes
+    /// `None`.
+    async fn claim(&self, first: Option<FirstInLine<'_, '_>>) -> Result<ClaimAnswer<S>, Error> {
         let mut reserved = None;
-        if self.keeping == Keeping::Own {
+        if self.mode == ClaimMode::Own {
             match self.coordination.reserve_name(self.terms.resource.name()) {
                 Ok(name) => reserved = Some(name),
                 Err(refusal) => {
-                    first.inspect(|(waiter, _)| waiter.stay(waiter.successor()));
-                    return Ok(Claimed { claim: Claim::Refused(refusal), reserved });
+                    if let Some(FirstInLine { waiter, .. }) = first {
+                        waiter.stay(waiter.take_prepared());
+                    }
+                    return Ok(ClaimAnswer { claim: Claim::Refused(refusal), reserved });
                 }
             }
         }
-        let mode = ClaimMode::with_own_meta(self.keeping);
+        let options = ClaimOptions::with_own_meta(self.mode);
         let claim = match first {
-            Some((waiter, cue)) => self.claim_as_first(waiter, cue, mode).await?,
-            None => Box::pin(self.leases().claim_as(self.terms, mode)).await?,
+            Some(FirstInLine { waiter, cue }) => self.claim_as_first(waiter, cue, options).await?,
+            None => Box::pin(self.leases().claim_as(self.terms, options)).await?,
         };
         let reserved = reserved.filter(|_| matches!(claim, Claim::Held(_)));
-        Ok(Claimed { claim, reserved })
+        Ok(ClaimAnswer { claim, reserved })
     }
 
-    /// After a refusal, it tells the holder's process what it has prepared.
-    async fn claim_as_first(&self, waiter: &Waiter<'_>, cue: Cue, mode: ClaimMode) -> Result<Claim, Error> {
+    /// The claim of the fleet's first waiter. After a refusal, it tells the holder's process what it has prepared for a
+    /// handover.
+    async fn claim_as_first(&self, waiter: &Waiter<'_>, cue: Cue, options: ClaimOptions) -> Result<Claim, Error> {
         let name = self.terms.resource.name();
-        let (mut successor, losses) = waiter.successor();
+        let mut prepared = waiter.take_prepared();
         if let Cue::Offered(tenure) = &cue
-            && let Some(lease) = self.leases().take_over(self.terms, &mut successor, tenure, mode).await?
+            && let Some(lease) = self.leases().take_over(self.terms, &mut prepared.successor, tenure, options).await?
         {
             self.queues().tell_now(name, Notice::Replaced(tenure.token));
             return Ok(Claim::Held(lease));
         }
         let claim = match cue {
-            Cue::Released => self.leases().claim_prepared(self.terms, &mut successor, mode).await?,
-            _ => self.leases().claim_or_prepare(self.terms, &mut successor, mode).await?,
+            Cue::Released => self.leases().claim_prepared(self.terms, &mut prepared.successor, options).await?,
+            _ => self.leases().claim_or_prepare(self.terms, &mut prepared.successor, options).await?,
         };
         if matches!(claim, Claim::Refused(_)) {
-            let prepared = successor.tenure();
-            waiter.stay((successor, losses));
-            if let Some(tenure) = prepared {
+            let replaceable = prepared.successor.tenure();
+            waiter.stay(prepared);
+            if let Some(tenure) = replaceable {
                 self.queues().tell(name, &Notice::Prepared(tenure)).await;
             }
         }
@@ -255,19 +281,19 @@ impl<S: Store> Wait<'_, S> {
     }
 }
 
-/// Releases a lease that a task of this process has held for `tenure`, and hands it to the first waiter.
+/// Releases a lease that a task of this process has `held_for` some time, and hands it to the first waiter.
 ///
 /// It calls `free_name` before it wakes that waiter, which may be another task of this process.
 pub(super) async fn release<S: Store>(
     queues: &Queues,
     leases: &Leases<S>,
     lease: &Handle,
-    tenure: Duration,
+    held_for: Duration,
     free_name: impl FnOnce(),
 ) -> Result<Release, Unknown> {
     let name = lease.resource().name();
     let has_waiters = queues.known_waiters(name);
-    if has_waiters == Some(true) && is_release_silent(&queues.peers().env, tenure) {
+    if has_waiters == Some(true) && is_release_silent(&queues.peers().env, held_for) {
         return leases.release(lease).await;
     }
     let is_own_record = |prepared: &Tenure| {
@@ -292,8 +318,8 @@ pub(super) async fn release<S: Store>(
 
 /// Whether a release leaves the lease free until the first waiter's next poll.
 ///
-/// A lease that is handed over is never free, so a waiter that only polls would starve: one of release 0.4.0 or older, or one
-/// without broadcasts. Its refused claims are reads, which no holder notices.
-fn is_release_silent(env: &Env, tenure: Duration) -> bool {
-    env.jitter(SILENT_RELEASE_INTERVAL) < tenure.min(SILENT_RELEASE_INTERVAL / SILENT_RELEASE_SHARE)
+/// A lease that is handed over is never free, so a waiter that only polls would starve: one of release 0.4.0 or older,
+/// or one without broadcasts. Its refused claims are reads, which no holder notices.
+fn is_release_silent(env: &Env, held_for: Duration) -> bool {
+    env.jitter(SILENT_RELEASE_INTERVAL) < held_for.min(SILENT_RELEASE_INTERVAL / SILENT_RELEASE_SHARE)
 }

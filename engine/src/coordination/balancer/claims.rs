@@ -13,7 +13,7 @@ use crate::lease::{LeaseState, Refusal};
 use crate::store::Store;
 
 use super::sweep::SWEEP_EVERY;
-use super::{Balancer, Ended, Event, HeldSeat, Workload};
+use super::{BackgroundResult, Balancer, Ended, HeldSeat, Workload};
 
 /// Released log filters name this module of the node.
 const LOG_TARGET: &str = "crewlet::seats::claims";
@@ -90,7 +90,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if std::mem::take(&mut self.claims.is_unread) && self.claims.queue.len() >= 2 * CLAIMS_MIN {
             let fleet = self.fleet.clone();
             let names = Vec::from_iter(self.claims.queue.iter().map(|seat| format!("seat:{seat}")));
-            self.work.push(Box::pin(async move { Event::LookedAhead(fleet.look_ahead(&names).await) }));
+            self.background
+                .push(Box::pin(async move { BackgroundResult::LookedAhead(fleet.look_ahead(&names).await) }));
         }
     }
 
@@ -124,7 +125,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Starts the next burst of claims, once half of the allowed number is free.
     fn claim_next(&mut self) {
-        let most = (FLEET_CLAIMS_MAX / self.names.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
+        let most = (FLEET_CLAIMS_MAX / self.present_nodes.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
         let allowed = most.min(CLAIMS_MIN + self.claims.granted);
         let under_way = self.claims.under_way.len();
         if under_way > allowed / 2 || !self.may_claim() {
@@ -138,12 +139,12 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             let ttl = fleet.lease_ttl();
             let preferred = Some(fleet.node().to_owned());
             let request = Request { ttl, preferred, ..Request::new(format!("seat:{handle}")) };
-            self.work.push(Box::pin(async move {
+            self.background.push(Box::pin(async move {
                 let answer = match fleet.presence() {
                     Some(presence) => fleet.acquire_under(&presence, request).await,
                     None => fleet.acquire_as(request).await,
                 };
-                Event::Claimed(handle, answer)
+                BackgroundResult::Claimed { seat: handle, answer }
             }));
         }
     }
@@ -184,7 +185,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let (state, ended) = self.workload.start(&handle, lease, self.releases.clone(), self.is_leaving);
         self.resting.remove(&handle);
         self.seats.insert(handle.clone(), HeldSeat { number, state });
-        self.work.push(Box::pin(async move { Event::Ended(handle, ended.await) }));
+        self.background.push(Box::pin(async move { BackgroundResult::Ended { seat: handle, ended: ended.await } }));
     }
 
     pub(super) fn ended(&mut self, handle: String, ended: Ended) {

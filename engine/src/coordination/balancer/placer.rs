@@ -18,7 +18,7 @@ use super::map::{Map, Place};
 use super::messages::{Demand, Message, Offer, Report};
 use super::share::Groups;
 use super::sweep::SWEEP_EVERY;
-use super::{Balancer, Event, Workload};
+use super::{BackgroundResult, Balancer, Workload};
 
 /// Released log filters name this module of the node.
 const LOG_TARGET: &str = "crewlet::seats::placer";
@@ -222,7 +222,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.placer.listing = Some(Listing { began: self.env.now(), changes });
         let fleet = self.fleet.clone();
         let unhinted = self.placer.map.is_none().then_some(groups);
-        self.work.push(Box::pin(async move { Event::Seats(read_places(&fleet, unhinted.as_deref()).await) }));
+        self.background
+            .push(Box::pin(async move { BackgroundResult::Seats(read_places(&fleet, unhinted.as_deref()).await) }));
     }
 
     pub(super) fn found_seats(&mut self, listed: Result<HashMap<String, Place>, Error>) {

@@ -15,7 +15,7 @@ use coordproto::presence::Presence;
 
 use super::messages::Message;
 use super::share::Plan;
-use super::{Balancer, Event, Recall, Workload};
+use super::{BackgroundResult, Balancer, Recall, Workload};
 
 /// Released log filters name this module of the node.
 const LOG_TARGET: &str = "crewlet::seats::sweep";
@@ -68,10 +68,10 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
         self.sweep_at = self.regular_sweep_at;
         self.resting.retain(|_, until| now < *until);
-        self.heard.retain(|_, until| now < *until);
+        self.announced_until.retain(|_, until| now < *until);
         self.is_sweeping = true;
         let fleet = self.fleet.clone();
-        self.work.push(Box::pin(async move { Event::Names(fleet.names("node").await) }));
+        self.background.push(Box::pin(async move { BackgroundResult::Names(fleet.names("node").await) }));
     }
 
     pub(super) fn found_names(&mut self, names: Result<BTreeSet<String>, Error>) {
@@ -81,35 +81,35 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             Err(error) => return tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped"),
         };
         let now = self.env.now();
-        let silence = now.since(std::mem::replace(&mut self.named_at, now));
-        if silence > (self.fleet.lease_ttl() / 2).max(2 * SWEEP_EVERY) && self.names.len() > 1 {
+        let silence = now.since(std::mem::replace(&mut self.names_read_at, now));
+        if silence > (self.fleet.lease_ttl() / 2).max(2 * SWEEP_EVERY) && self.present_nodes.len() > 1 {
             self.settling = None;
-            self.was_away = true;
-            self.nodes_at = now;
+            self.store_was_away = true;
+            self.relist_nodes_at = now;
             self.placer.forget();
         }
         let is_present = names.contains(self.fleet.node());
         // After an outage the other nodes enter the list at their next try. This one must not take their seats before.
-        let wait = if self.was_away { SETTLE_MAX } else { SETTLE };
-        self.was_away &= !is_present;
+        let wait = if self.store_was_away { SETTLE_MAX } else { SETTLE };
+        self.store_was_away &= !is_present;
         self.settling = is_present.then(|| self.settling.unwrap_or_else(|| Settling { since: now, ends: now + wait }));
         self.keep_nodes(|id, _| names.contains(id));
-        self.names = names;
+        self.present_nodes = names;
         if let Some(ends) = self.fleet.first_presence_ends() {
-            self.sweep_at = self
-                .sweep_at
-                .min(ends.max(now) + AFTER_AN_END + self.env.jitter(AFTER_AN_END / 10 * self.names.len() as u32));
+            self.sweep_at = self.sweep_at.min(
+                ends.max(now) + AFTER_AN_END + self.env.jitter(AFTER_AN_END / 10 * self.present_nodes.len() as u32),
+            );
         }
-        if self.knows_all() && now < self.nodes_at {
+        if self.knows_all() && now < self.relist_nodes_at {
             return self.balance();
         }
         self.is_sweeping = true;
         let fleet = self.fleet.clone();
-        self.work.push(Box::pin(async move { Event::Nodes(fleet.list("node").await) }));
+        self.background.push(Box::pin(async move { BackgroundResult::Nodes(fleet.list("node").await) }));
     }
 
     fn knows_all(&self) -> bool {
-        self.names.iter().all(|id| self.nodes.contains_key(id))
+        self.present_nodes.iter().all(|id| self.nodes.contains_key(id))
     }
 
     pub(super) fn found_nodes(&mut self, nodes: Result<Vec<LeaseView>, Error>) {
@@ -122,7 +122,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped");
                 // The listing was only a check, and the names are enough for this sweep.
                 if self.has_listed && self.knows_all() {
-                    self.nodes_at = self.env.now() + usual;
+                    self.relist_nodes_at = self.env.now() + usual;
                     self.balance();
                 }
                 return;
@@ -133,7 +133,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         for lease in leases {
             let Some(id) = node_id(lease.resource.name()) else { continue };
             has_new |= !self.nodes.contains_key(&id);
-            if !self.heard.contains_key(&id) {
+            if !self.announced_until.contains_key(&id) {
                 let about = Presence::read(lease.meta.as_ref());
                 self.learn(id.clone(), about.placement(), about.places == Some(true));
             }
@@ -143,14 +143,15 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.keep_nodes(|id, node| listed.contains(id) || node.withdrawn);
         self.has_listed = true;
         // A new node may say something else a moment later, and its message may have come before this node listened.
-        self.nodes_at = self.env.now() + if has_new { SWEEP_EVERY } else { usual };
+        self.relist_nodes_at = self.env.now() + if has_new { SWEEP_EVERY } else { usual };
         self.balance();
     }
 
     /// Drops the nodes that are gone. One that has just spoken may be newer than the store's answer.
     fn keep_nodes(&mut self, stays: impl Fn(&str, &Node) -> bool) {
-        let is_gone =
-            |id: &String, node: &mut Node| id != self.fleet.node() && !stays(id, node) && !self.heard.contains_key(id);
+        let is_gone = |id: &String, node: &mut Node| {
+            id != self.fleet.node() && !stays(id, node) && !self.announced_until.contains_key(id)
+        };
         for (id, _) in self.nodes.extract_if(.., is_gone) {
             self.placer.node_gone(&id);
             self.placers.remove(&id);
@@ -173,7 +174,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         // One that restarts quickly stays in the list, and only withdraws meanwhile.
         let joins = self.nodes.insert(id, node).is_none_or(|known| known.withdrawn) && takes_seats;
         if joins {
-            self.give_at = self.env.now() + SETTLE;
+            self.give_surplus_at = self.env.now() + SETTLE;
             self.forget_plan();
         }
         joins
@@ -181,23 +182,23 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Whether one of the last two sweeps had an answer.
     pub(super) fn reaches_store(&self) -> bool {
-        self.env.now().since(self.named_at) <= 2 * SWEEP_EVERY && self.fleet.broadcast().is_connected()
+        self.env.now().since(self.names_read_at) <= 2 * SWEEP_EVERY && self.fleet.broadcast().is_connected()
     }
 
     /// Gives up seats above this node's share, or asks for more.
     fn balance(&mut self) {
         let now = self.env.now();
-        let may_give = now >= self.give_at;
+        let may_give = now >= self.give_surplus_at;
         self.give_up(if may_give { self.options.recalls_per_sweep } else { 0 });
         if !may_give {
-            self.sweep_at = self.sweep_at.min(self.give_at);
+            self.sweep_at = self.sweep_at.min(self.give_surplus_at);
         }
         if !self.has_settled() {
             self.forget_plan();
             let ends = self.settling.map(|settling| settling.ends);
             self.sweep_at = self.sweep_at.min(ends.unwrap_or(self.tick_at));
             // A node that started a moment earlier was listed as withdrawn. The shares need its current presence.
-            self.nodes_at = self.nodes_at.min(ends.unwrap_or(self.nodes_at));
+            self.relist_nodes_at = self.relist_nodes_at.min(ends.unwrap_or(self.relist_nodes_at));
             return;
         }
         let first = self.nodes.iter().find(|(_, node)| node.roles.contains(SEATS) && !node.withdrawn);
@@ -262,10 +263,10 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if self.nodes.get(&id).is_some_and(is_same) && self.placers.contains(&id) == places {
             return;
         }
-        self.heard.insert(id.clone(), now + SWEEP_EVERY);
+        self.announced_until.insert(id.clone(), now + SWEEP_EVERY);
         self.reports.passed.remove(&id);
         if self.learn(id, node, places) {
-            self.sweep_at = self.sweep_at.min(if self.is_withdrawn { self.tick_at } else { self.give_at });
+            self.sweep_at = self.sweep_at.min(if self.is_withdrawn { self.tick_at } else { self.give_surplus_at });
             if let Some(Settling { since, ends }) = self.settling.as_mut().filter(|settling| now < settling.ends) {
                 *ends = (now + SETTLE_AFTER_JOIN).clamp(*ends, *since + SETTLE_MAX);
             }

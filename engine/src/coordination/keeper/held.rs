@@ -10,7 +10,7 @@ use coordproto::record::lease::TenureValue;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::{Keeper, ReservedName, Shared};
+use super::{Keeper, KeeperShared, ReservedName};
 use crate::coordination::waiters;
 use crate::lease::{Lease as Handle, LeaseState, Release, Renew};
 use crate::store::Store;
@@ -122,7 +122,7 @@ impl<S: Store> Lease<S> {
     fn end(&self) -> bool {
         // A holder can notice the expiry before the keeper does. Its release then follows a loss.
         let is_loss = !self.is_held();
-        self.keeper.shared.kept.lock().end(self.id, is_loss)
+        self.keeper.shared.table.lock().end(self.id, is_loss)
     }
 }
 
@@ -137,7 +137,7 @@ impl<S: Store> Drop for Lease<S> {
             Released::Unknown => return shared.leases.release_later(handle),
             Released::No if was_lost => {
                 // The renewal may still be applied, and keep a record that no work stands behind.
-                let is_abandoned = self.id <= shared.kept.lock().abandoned;
+                let is_abandoned = self.id <= shared.table.lock().abandoned_through;
                 if (handle.is_in_doubt() || handle.needs_release()) && !is_abandoned {
                     shared.leases.release_later(handle);
                 } else if handle.presence().is_some() {
@@ -158,7 +158,7 @@ impl<S: Store> Drop for Lease<S> {
     }
 }
 
-impl<S: Store> Shared<S> {
+impl<S: Store> KeeperShared<S> {
     /// Releases a lease, and then frees its name. If it `seemed_held`, only the reply can show that it was lost since its last
     /// renewal.
     async fn release(
@@ -176,7 +176,7 @@ impl<S: Store> Shared<S> {
             None => self.leases.release(handle).await?,
         };
         if seemed_held && release == Release::NotHeld {
-            self.kept.lock().count_loss(handle);
+            self.table.lock().count_loss(handle);
         }
         Ok(release)
     }

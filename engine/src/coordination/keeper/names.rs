@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use super::Shared;
+use super::KeeperShared;
 use crate::coordination::waiters::Listening;
 use crate::env::Instant;
 use crate::lease::Lease as Handle;
@@ -50,7 +50,7 @@ impl Names {
 
 /// A reserved name. Dropping this frees it.
 pub(in crate::coordination) struct ReservedName<S: Store> {
-    shared: Arc<Shared<S>>,
+    shared: Arc<KeeperShared<S>>,
     name: Box<str>,
     id: u64,
     pub(super) since: Instant,
@@ -59,14 +59,14 @@ pub(in crate::coordination) struct ReservedName<S: Store> {
 }
 
 impl<S: Store> ReservedName<S> {
-    pub(super) fn new(shared: &Arc<Shared<S>>, name: &str) -> Option<ReservedName<S>> {
-        let id = shared.kept.lock().names.reserve(name)?;
+    pub(super) fn new(shared: &Arc<KeeperShared<S>>, name: &str) -> Option<ReservedName<S>> {
+        let id = shared.table.lock().names.reserve(name)?;
         Some(ReservedName { shared: shared.clone(), name: name.into(), id, since: shared.env.now(), listening: None })
     }
 }
 
 impl<S: Store> Drop for ReservedName<S> {
     fn drop(&mut self) {
-        self.shared.kept.lock().names.free(&self.name, self.id);
+        self.shared.table.lock().names.free(&self.name, self.id);
     }
 }

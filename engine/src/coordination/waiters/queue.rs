@@ -86,8 +86,16 @@ struct Queue {
     line: Mutex<Line>,
     /// Makes the queue's task send this node's place.
     announce: Notify,
-    /// What the node's waiters have prepared, and how often the connection was lost before. So a repeat needs no new token.
-    successor: Mutex<(Successor, u64)>,
+    /// Kept for the whole node, so that a request that comes again needs no new token.
+    prepared: Mutex<PreparedHandover>,
+}
+
+/// What a node's waiters have prepared for the handover of one lease.
+#[derive(Default)]
+pub(super) struct PreparedHandover {
+    pub(super) successor: Successor,
+    /// How often the connection had been lost before. A later loss may hide a restore, which outdates the token.
+    connection_losses: u64,
 }
 
 /// A request in a queue. Dropping it leaves the queue.
@@ -230,7 +238,7 @@ impl Queues {
 
     fn open(&self, name: &str) -> (Arc<Queue>, Task<()>) {
         let line = Mutex::new(Line::new(self.peers.owner.clone()));
-        let queue = Arc::new(Queue { line, announce: Notify::new(), successor: Mutex::default() });
+        let queue = Arc::new(Queue { line, announce: Notify::new(), prepared: Mutex::default() });
         let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
         (queue, tasks::spawn(run))
     }
@@ -313,10 +321,14 @@ impl Waiter<'_> {
     }
 
     /// Takes what the node has prepared, for one claim.
-    pub(super) fn successor(&self) -> (Successor, u64) {
-        let (kept, losses_before) = std::mem::take(&mut *self.queue.successor.lock());
-        let losses = self.queues.peers.broadcast.losses();
-        (if losses_before == losses { kept } else { Successor::default() }, losses)
+    pub(super) fn take_prepared(&self) -> PreparedHandover {
+        let prepared = std::mem::take(&mut *self.queue.prepared.lock());
+        let connection_losses = self.queues.peers.broadcast.losses();
+        if prepared.connection_losses == connection_losses {
+            prepared
+        } else {
+            PreparedHandover { successor: Successor::default(), connection_losses }
+        }
     }
 
     /// Repeats this node's place during a claim, so that a busy node does not look dead.
@@ -333,8 +345,8 @@ impl Waiter<'_> {
     }
 
     /// Keeps this node's place after a refused claim, and what it has prepared.
-    pub(super) fn stay(&self, successor: (Successor, u64)) {
-        *self.queue.successor.lock() = successor;
+    pub(super) fn stay(&self, prepared: PreparedHandover) {
+        *self.queue.prepared.lock() = prepared;
         self.queue.announce.notify_one();
     }
 
@@ -344,7 +356,8 @@ impl Waiter<'_> {
 
     /// Spares the next waiter a claim for the release that this one has used.
     pub(super) fn granted(&mut self, token: u64) {
-        (self.queue.line.lock().granted, self.owner) = (token, None);
+        self.queue.line.lock().granted = token;
+        self.owner = None;
     }
 }
 

@@ -10,10 +10,10 @@ use coordproto::lease::LeaseRequest;
 use coordproto::waiters::{Notice, Tenure};
 use futures_util::FutureExt;
 
-use super::{Queues, Wait, WaitError, WaitLimits};
+use super::{Queues, WaitError, WaitLimits, WaitingRequest};
 use crate::coordination::Coordination;
 use crate::env::Instant;
-use crate::lease::{Grant, Handover, Keeping, Occupant, check_has_deadline};
+use crate::lease::{ClaimMode, Grant, Handover, Occupant, check_has_deadline};
 use crate::store::Store;
 
 /// Yes with the stored write, or no with the lease's holder.
@@ -40,8 +40,15 @@ impl<S: Store> Queued<'_, S> {
     ) -> Result<Answer, WaitError> {
         check_has_deadline(&terms.resource)?;
         let caller = terms.owner.clone();
-        let wait =
-            Wait { coordination: self.0, terms, keeping: Keeping::Delegated, caller, until, limits, is_stopping };
+        let wait = WaitingRequest {
+            coordination: self.0,
+            terms,
+            mode: ClaimMode::Delegated,
+            caller,
+            until,
+            limits,
+            is_stopping,
+        };
         let answer = wait.run().await?.claim.delegated(terms);
         Ok(answer.inspect(|grant| self.queues().held_for(terms.resource.name(), grant.epoch, grant.lasts)))
     }

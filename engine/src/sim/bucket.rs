@@ -114,7 +114,7 @@ impl SimBucket {
         let admit = move |(.., stream): &Found<T>| { mark }.admit(Timestamp::UNIX_EPOCH, stream.last_seq);
         let (found, member, stream) = self.look(("info", about), (By::Leader, by), look, admit).await?;
         self.saw(stream.last_seq);
-        self.notes.counted(stream.records);
+        self.notes.set_records(stream.records);
         self.notes.set_ages(self.link.brokers.net().groups[self.group].replicas[member].state.ages, stream.last_seq);
         if let Some(clocks) = self.link.clocks.get() {
             clocks.note(&format!("m{member}"), Reading::new(stream.clock, asked, self.env()));

@@ -23,7 +23,8 @@ use super::table::{Entry, Row, Table};
 use crate::safe_default::SafeDefault;
 use crate::store::modify::{Begin, Step};
 use crate::store::replace::purge_revision;
-use crate::store::{Bucket, Listing, ReadConsistency, Store, large, operation};
+use crate::store::listing::{large, unfinished};
+use crate::store::{Bucket, Listing, ReadConsistency, Store, operation};
 
 /// The most purges at the same time. Each needs a quorum.
 const PURGES_AT_ONCE: usize = 16;
@@ -174,7 +175,7 @@ impl<S: Store> Channels<S> {
                 .is_none_or(|entry| entry.row.is_ok_and(|row| !row.record.is_open()))
         };
         let by = bucket.env().now() + FIRST_READING_WITHIN;
-        let listed = large::unfinished(bucket, (&filter, &ReadConsistency::Leader), is_finished, by).await?;
+        let listed = unfinished::list(bucket, &filter, &ReadConsistency::Leader, is_finished, by).await?;
         let Some(Listing { entries, clock, .. }) = listed else { return Ok(None) };
         // That listing shows no purge.
         let reads = stream::iter(entries).map(async |(key, _): (Key, Version)| {
@@ -191,7 +192,7 @@ impl<S: Store> Channels<S> {
     pub async fn old_chains(&self, unchanged_for: Duration) -> Result<Vec<Row<Chain>>, Unknown> {
         operation::list(&self.bucket, async {
             let (mut entries, clock) = Box::pin(oldest(&self.chains(), unchanged_for)).await?;
-            entries.retain(|entry| large::has_age(entry.written, (unchanged_for, clock)));
+            entries.retain(|entry| large::has_age(entry.written, unchanged_for, clock));
             entries.into_iter().map(Entry::row).collect()
         })
         .await
@@ -258,7 +259,7 @@ async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Resul
             entries.extend(table.entry(key, version));
         }
     };
-    let scanned = large::scan_old(&table.bucket, 0, (age, &head), take).await;
+    let scanned = large::scan_old(&table.bucket, 0, age, &head, take).await;
     if large::needs_listing(&table.bucket, &scanned) {
         drop(entries);
         return entries_once(table).await;

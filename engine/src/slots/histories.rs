@@ -12,7 +12,8 @@ use coordproto::record::history::{History, Remembered};
 
 use super::table::{Row, Table};
 use crate::store::listing::LIST_WITHIN;
-use crate::store::{Bucket, KeyScan, Store, Values, names, operation};
+use crate::store::listing::names::{self, NamePage};
+use crate::store::{Bucket, KeyScan, Store, Values, operation};
 
 /// The recorded histories.
 pub type Histories<S> = Table<S, History>;
@@ -44,8 +45,8 @@ impl<S: Store> Histories<S> {
             let mut histories = Vec::new();
             // Escaped keys sort differently from names.
             let name_of = |key: &Key| String::from_iter(key.segments().skip(2));
-            let page = Box::pin(names::page(&self.bucket, (&filter, name_of), after, limit)).await;
-            let (versions, next) = page.map_err(|unknown| unknown.during("list", filter.as_str()))?;
+            let page = Box::pin(names::page(&self.bucket, &filter, name_of, after, limit)).await;
+            let NamePage { versions, next } = page.map_err(|unknown| unknown.during("list", filter.as_str()))?;
             for (key, version) in versions {
                 if let Some(row) = Row::live(Some(version)) {
                     histories.push(table.read("list", &key, row)?.record);

@@ -29,7 +29,7 @@ use jiff::Timestamp;
 use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::create::create;
-use crate::store::listing::written_once;
+use crate::store::listing::batches::written_once;
 use crate::store::outcome::{Change, Create, Row};
 use crate::store::replace::replace;
 use crate::store::{Bucket, OpenError, Store, Write, operation, sealing};

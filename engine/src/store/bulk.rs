@@ -1,26 +1,17 @@
-//! Copies a whole bucket in pages, fills one in order, and lifts a bucket's sequence. Memory does not grow with the bucket.
+//! Copies a whole bucket in pages, fills one in order, and empties one. Memory does not grow with the bucket.
 //!
-//! Uses [`Bucket::page_after`]. Proof: `docs/internals/cluster.md`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
+//! Uses the page cursor of [`listing`](super::listing). Proof: `docs/internals/cluster.md`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::{Head, Tail, Version};
+use coordproto::listing::Version;
 use futures_util::future::join_all;
 use tokio::task::coop::unconstrained;
 
-use super::large::{head_if, is_large};
-use super::{Bucket, Expect, Put, Write, back_off};
+use super::listing::cursor::{RecordPage, next_page};
+use super::{Bucket, Expect, Put, Write};
 use crate::env::Instant;
-
-/// The most records of one request.
-pub(super) const PAGE: usize = 1000;
-
-/// How often the end of a copy is confirmed while records keep being replaced.
-const CLOSING_ROUNDS: u32 = 3;
-
-/// How many records a copy may read beyond four times the bucket. Then the writers are faster than the copy.
-const OVERRUN: u64 = 1_000_000;
 
 /// The next records of a bucket in the order of revisions, removal markers included, and the cursor of the next page.
 ///
@@ -30,92 +21,8 @@ const OVERRUN: u64 = 1_000_000;
 /// # Errors
 /// Unknown, also without a quorum. The same cursor may be used again.
 pub async fn page<B: Bucket>(bucket: &B, mut cursor: Cursor) -> Result<(Vec<(Key, Version)>, Option<Cursor>), Unknown> {
-    let (entries, is_last) = advance(bucket, &mut cursor).await?;
+    let RecordPage { entries, is_last } = next_page(bucket, &mut cursor).await?;
     Ok((entries, (!is_last).then_some(cursor)))
-}
-
-/// As [`page`], and whether that was the last one. A later call reads what has changed since. An error spoils the cursor.
-pub(super) async fn advance<B: Bucket>(
-    bucket: &B,
-    cursor: &mut Cursor,
-) -> Result<(Vec<(Key, Version)>, bool), Unknown> {
-    let unknown = |cause| Unknown::settled("copy", bucket.name(), cause);
-    if cursor.after == 0 {
-        cursor.counted = bucket.standing(bucket.deadline()).await?.records;
-    }
-    if cursor.read > cursor.counted.saturating_mul(4).saturating_add(OVERRUN) {
-        return Err(unknown(Cause::Garbage("records that change faster than they are copied".into())));
-    }
-    let mut entries = Vec::new();
-    let mut barrier = None;
-    let mut rounds = 0;
-    let mut waits = 0;
-    let mut has_hole = false;
-    let mut by = bucket.deadline();
-    let mut head = None;
-    loop {
-        let tail = bucket.page_after(cursor.after, PAGE, bucket.deadline()).await?;
-        let before = cursor.after;
-        let is_end = tail.pending == 0;
-        has_hole |= take(cursor, tail, &mut entries);
-        if !is_end {
-            if cursor.after == before {
-                return Err(unknown(Cause::Garbage("a page of records of another writer's format".into())));
-            }
-            return Ok((entries, false));
-        }
-        match barrier {
-            Some(known) if cursor.after < known => {
-                if bucket.env().now() >= by {
-                    return Err(unknown(Cause::Stale { answered: cursor.after, known }));
-                }
-                back_off(bucket.env(), waits, 0).await;
-                waits += 1;
-                continue;
-            }
-            Some(_) if !has_hole || rounds == CLOSING_ROUNDS => break,
-            Some(_) | None => {}
-        }
-        if rounds + 1 == CLOSING_ROUNDS {
-            head = head_if(bucket, is_large).await?;
-        }
-        // The replacement of every record that the copy has missed so far is below this barrier.
-        barrier = Some(bucket.barrier(bucket.deadline()).await?.revision);
-        rounds = rounds + 1;
-        has_hole = false;
-        by = bucket.deadline();
-    }
-    // A large bucket's page ends at the leader's last sequence, and a deposed leader may lack the replacement for a hole.
-    if has_hole && let Some(head) = head {
-        let barrier = bucket.barrier(bucket.deadline()).await?;
-        let still_leads = |later: Head| later.origin == head.origin && later.stream.last_seq >= barrier.revision;
-        if !head_if(bucket, is_large).await?.is_some_and(still_leads) {
-            return Ok((entries, false));
-        }
-    }
-    let leader = bucket.standing(bucket.deadline()).await?;
-    // The leader's records were read, or written since, or are the barrier.
-    if cursor.read.saturating_add(leader.last_seq.saturating_sub(cursor.after) + 1) < leader.records {
-        let why = format!("a replica with {} records, while the leader has {}", cursor.read + 1, leader.records);
-        return Err(unknown(Cause::Garbage(why.into())));
-    }
-    Ok((entries, true))
-}
-
-/// Moves the cursor over a replica's reply. Returns whether a sequence was missing.
-pub(super) fn take(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> bool {
-    let mut has_hole = false;
-    let barrier = Key::barrier();
-    cursor.read = cursor.read.saturating_add(tail.others);
-    for (key, version) in tail.entries {
-        has_hole |= version.revision > cursor.after.saturating_add(1);
-        cursor.after = cursor.after.max(version.revision);
-        if key != barrier {
-            cursor.read = cursor.read.saturating_add(1);
-            entries.push((key, version));
-        }
-    }
-    has_hole
 }
 
 /// Writes records without a condition, so that their revisions have their order. It starts no write after `until`.
@@ -152,7 +59,8 @@ async fn put<B: Bucket>(bucket: &B, key: &Key, write: &Write, until: Instant) ->
     }
 }
 
-/// A sequence above all present records, and below those written after `until`. A purge up to it may arrive at any time.
+/// A sequence above all present records, and below all that are written after `until`. A purge up to it therefore spares those,
+/// however late it arrives.
 ///
 /// # Errors
 /// Unknown, also when the answer comes after `until`.
@@ -190,7 +98,8 @@ mod tests {
     use crate::env::Env;
     use crate::slots::Settings;
     use crate::store::faulty::{Fault, Verb};
-    use crate::store::large::LARGE;
+    use crate::store::listing::cursor::PAGE_RECORDS;
+    use crate::store::listing::large::LARGE;
     use crate::store::memory::{Memory, MemoryBucket};
     use crate::store::scripted::Scripted;
 
@@ -210,7 +119,7 @@ mod tests {
     async fn copy_has_keys_that_are_rewritten_ahead_of_it_and_behind_it() {
         let bucket = filled(2500).await;
         let (first, mut next) = page(&bucket, Cursor::default()).await.unwrap();
-        assert_eq!(first.len(), PAGE);
+        assert_eq!(first.len(), PAGE_RECORDS);
         let changes = [record(5, "new"), record(2000, "new"), (record(6, "").0, Write::Removal)];
         fill(&bucket, &changes, bucket.deadline()).await.unwrap();
         let mut copy: BTreeMap<Key, Version> = first.into_iter().collect();
@@ -227,7 +136,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn large_copy_with_holes_in_all_closing_rounds_ends_only_under_one_leader() {
         for has_elections in [false, true] {
-            let (b, step) = (Scripted::new().await, Duration::from_millis(1));
+            let b = Scripted::new().await;
+            let step = Duration::from_millis(1);
             let records = Vec::from_iter((0..LARGE as usize).map(|number| record(number, "old")));
             fill(&b.raw, &records, b.raw.deadline()).await.unwrap();
             let mut cursor = Cursor::default();

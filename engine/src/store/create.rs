@@ -1,6 +1,8 @@
 //! Creates a record: stores a value under a key without one, or returns the existing value.
 //!
-//! A removal marker counts as no value. Of several concurrent creates, exactly one returns "stored". Tests: in this file.
+//! A removal marker counts as no value. Of several concurrent creates, exactly one returns [`Create::Created`].
+//!
+//! Uses [`modify`](super::modify). Tests: in this file.
 
 use bytes::Bytes;
 use coordproto::answer::Error;
@@ -15,15 +17,16 @@ use super::{Bucket, Write};
 /// # Errors
 /// A value too large, or unknown.
 pub async fn create<B: Bucket>(bucket: &B, key: &Key, value: Bytes) -> Result<Create, Error> {
-    let created = change(bucket, key, Begin::Writing, None, |stands| {
-        Ok(match stands.and_then(|version| version.value.as_ref()) {
+    let created = change(bucket, key, Begin::Writing, None, |current| {
+        Ok(match current.and_then(|version| version.value.as_ref()) {
             Some(value) => Step::Keep(Some(value.clone())),
             None => Step::Put(Write::Value(value.clone()), None),
         })
     });
-    let (exists, left) = created.await.map_err(|error| error.during("create", format!("{} {key}", bucket.name())))?;
-    let revision = left.revision();
-    Ok(exists.map_or(Create::Created(revision), |record| Create::Exists(Row { record, revision })))
+    let (existing, after) =
+        created.await.map_err(|error| error.during("create", format!("{} {key}", bucket.name())))?;
+    let revision = after.revision();
+    Ok(existing.map_or(Create::Created(revision), |record| Create::Exists(Row { record, revision })))
 }
 
 #[cfg(test)]

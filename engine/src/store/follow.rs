@@ -3,7 +3,7 @@
 //! A record that does not decode interrupts the watch until it is corrected. The watch does not report an expiry or a purge,
 //! because the broker sends no message for them.
 //!
-//! Events: "How a watch works" in `docs/internals/listings.md`. Tests: in this file.
+//! Uses [`watch`](super::watch). Events: "How a watch works" in `docs/internals/listings.md`. Tests: in this file.
 
 use std::future::Future;
 use std::mem::{Discriminant, discriminant};
@@ -18,15 +18,15 @@ use jiff::Timestamp;
 
 use super::listing::LIST_WITHIN;
 use super::watch::{Changes, watch_by_quorum};
-use super::{Bucket, Watch};
+use super::{Bucket, Watch, sealing};
 use crate::backoff::Backoff;
 use crate::env::{Env, Instant};
 
 /// The first wait between repeated openings. It doubles from there.
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const REOPEN_WAIT_MIN: Duration = Duration::from_millis(50);
 
 /// The longest wait before an opening. A watch that lasted this long counts as a success, and the next one opens at once.
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const REOPEN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Decodes a record from its key, revision and value.
 pub type Decode<T> = fn(&Key, u64, &Bytes) -> Result<T, Cause>;
@@ -48,7 +48,7 @@ pub enum WatchEvent<T> {
     Interrupted(Unknown),
 }
 
-type Opening<P> = Pin<Box<dyn Future<Output = Result<Watch<P>, Unknown>> + Send>>;
+type OpeningWatch<P> = Pin<Box<dyn Future<Output = Result<Watch<P>, Unknown>> + Send>>;
 
 /// A watch on a filter of a bucket, reopened for ever. Dropping it removes its consumer.
 pub struct Watcher<B: Bucket, T> {
@@ -57,54 +57,62 @@ pub struct Watcher<B: Bucket, T> {
     decode: Decode<T>,
     /// Whether a quorum certifies each snapshot.
     by_quorum: bool,
-    state: State<B::KeyScan>,
+    phase: WatchPhase<B::KeyScan>,
     /// Consecutive openings that led to no lasting watch.
-    failed: u32,
-    /// The resource and cause of the last interruption since the last [`WatchEvent::Snapshot`], so that each is logged once.
-    ended: Option<(Box<str>, Discriminant<Cause>)>,
+    failed_openings: u32,
+    /// The last interruption since the last [`WatchEvent::Snapshot`]. A repeat of it is not logged.
+    logged_interruption: Option<Interruption>,
 }
 
-enum State<P> {
+/// What distinguishes one interruption from another in the log.
+#[derive(PartialEq)]
+struct Interruption {
+    resource: Box<str>,
+    cause: Discriminant<Cause>,
+}
+
+enum WatchPhase<P> {
     /// The watch is opening. The future is kept between calls, so a cancelled call loses no progress.
-    Opening(Opening<P>),
-    /// The watch has been open since this instant.
-    Open(Changes<P>, Instant),
+    Opening(OpeningWatch<P>),
+    /// The watch has delivered its snapshot.
+    Open { changes: Changes<P>, since: Instant },
 }
 
 impl<B: Bucket, T> Watcher<B, T> {
     /// Watches the keys that `filter` selects. Nothing is sent before the first call of `next`.
     pub fn new(bucket: B, filter: Filter, decode: Decode<T>) -> Watcher<B, T> {
-        Watcher::certified(bucket, filter, decode, false)
+        Watcher::opening(bucket, filter, decode, false)
     }
 
     /// As [`Watcher::new`], but every snapshot begins with a barrier. A cut-off leader then hides no key.
     pub(crate) fn by_quorum(bucket: B, filter: Filter, decode: Decode<T>) -> Watcher<B, T> {
-        Watcher::certified(bucket, filter, decode, true)
+        Watcher::opening(bucket, filter, decode, true)
     }
 
-    fn certified(bucket: B, filter: Filter, decode: Decode<T>, by_quorum: bool) -> Watcher<B, T> {
-        let state = State::Opening(open(&bucket, &filter, by_quorum, bucket.env().now()));
-        Watcher { bucket, filter, decode, by_quorum, state, failed: 0, ended: None }
+    fn opening(bucket: B, filter: Filter, decode: Decode<T>, by_quorum: bool) -> Watcher<B, T> {
+        let phase = WatchPhase::Opening(open(&bucket, &filter, by_quorum, bucket.env().now()));
+        Watcher { bucket, filter, decode, by_quorum, phase, failed_openings: 0, logged_interruption: None }
     }
 
     /// Waits for the next event. The first is [`WatchEvent::Snapshot`], or [`WatchEvent::Interrupted`] with its cause.
     ///
     /// The future may be dropped in a `select` and called again; no event is lost.
     pub async fn next(&mut self) -> WatchEvent<T> {
-        let told = match &mut self.state {
-            State::Opening(opening) => match opening.await {
-                Ok(watch) => self.begin(watch),
+        let event = match &mut self.phase {
+            WatchPhase::Opening(opening) => match opening.await {
+                Ok(watch) => self.snapshot_of(watch),
                 Err(unknown) => Err(unknown),
             },
-            State::Open(changes, _) => match changes.next().await {
+            WatchPhase::Open { changes, .. } => match changes.next().await {
                 Ok((key, version)) => self.decode(&key, &version).map(|record| WatchEvent::Changed(key, record)),
                 Err(unknown) => Err(unknown),
             },
         };
-        told.unwrap_or_else(|unknown| self.end(unknown))
+        event.unwrap_or_else(|unknown| self.interrupt(unknown))
     }
 
-    fn begin(&mut self, watch: Watch<B::KeyScan>) -> Result<WatchEvent<T>, Unknown> {
+    /// Decodes the listing of a watch that has just opened, and continues with its changes.
+    fn snapshot_of(&mut self, watch: Watch<B::KeyScan>) -> Result<WatchEvent<T>, Unknown> {
         let Watch { listing, changes } = watch;
         let mut entries = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
@@ -112,40 +120,41 @@ impl<B: Bucket, T> Watcher<B, T> {
                 entries.push((key, record));
             }
         }
-        self.state = State::Open(changes, self.env().now());
-        if self.ended.take().is_some() {
+        self.phase = WatchPhase::Open { changes, since: self.env().now() };
+        if self.logged_interruption.take().is_some() {
             tracing::info!(bucket = self.bucket.name(), filter = %self.filter, "watch_restored");
         }
         Ok(WatchEvent::Snapshot { entries, clock: listing.clock })
     }
 
-    fn end(&mut self, unknown: Unknown) -> WatchEvent<T> {
+    /// Ends the current watch, and schedules the next opening.
+    fn interrupt(&mut self, unknown: Unknown) -> WatchEvent<T> {
         let now = self.env().now();
-        if let State::Open(_, since) = &self.state
-            && now.since(*since) >= BACKOFF_MAX
+        if let WatchPhase::Open { since, .. } = &self.phase
+            && now.since(*since) >= REOPEN_WAIT_MAX
         {
-            self.failed = 0;
+            self.failed_openings = 0;
         }
-        let wait = reopen_after(self.env(), self.failed);
-        self.failed = self.failed.saturating_add(1);
-        self.state = State::Opening(open(&self.bucket, &self.filter, self.by_quorum, now + wait));
-        let about = (unknown.resource.clone(), discriminant(&unknown.cause));
-        if self.ended.as_ref() != Some(&about) {
+        let wait = reopen_wait(self.env(), self.failed_openings);
+        self.failed_openings = self.failed_openings.saturating_add(1);
+        self.phase = WatchPhase::Opening(open(&self.bucket, &self.filter, self.by_quorum, now + wait));
+        let interruption = Interruption { resource: unknown.resource.clone(), cause: discriminant(&unknown.cause) };
+        if self.logged_interruption.as_ref() != Some(&interruption) {
             tracing::warn!(%unknown, "watch_ended");
-            self.ended = Some(about);
+            self.logged_interruption = Some(interruption);
         }
         WatchEvent::Interrupted(unknown)
     }
 
     fn decode(&self, key: &Key, version: &Version) -> Result<Option<T>, Unknown> {
         let Some(value) = &version.value else { return Ok(None) };
-        let record = match super::sealing::is_installed(&self.bucket) {
-            true => super::sealing::open(&self.bucket, key, value)
-                .and_then(|value| (self.decode)(key, version.revision, &value)),
-            false => (self.decode)(key, version.revision, value),
+        let record = if sealing::is_installed(&self.bucket) {
+            sealing::open(&self.bucket, key, value).and_then(|value| (self.decode)(key, version.revision, &value))
+        } else {
+            (self.decode)(key, version.revision, value)
         };
-        let about = || format!("{} {key}", self.bucket.name());
-        record.map(Some).map_err(|cause| Unknown::settled("watch", about(), cause))
+        let resource = || format!("{} {key}", self.bucket.name());
+        record.map(Some).map_err(|cause| Unknown::settled("watch", resource(), cause))
     }
 
     fn env(&self) -> &Env {
@@ -153,7 +162,8 @@ impl<B: Bucket, T> Watcher<B, T> {
     }
 }
 
-fn open<B: Bucket>(bucket: &B, filter: &Filter, by_quorum: bool, at: Instant) -> Opening<B::KeyScan> {
+/// A future that opens the watch at the instant `at`.
+fn open<B: Bucket>(bucket: &B, filter: &Filter, by_quorum: bool, at: Instant) -> OpeningWatch<B::KeyScan> {
     let bucket = bucket.clone();
     let filter = filter.clone();
     Box::pin(async move {
@@ -164,8 +174,10 @@ fn open<B: Bucket>(bucket: &B, filter: &Filter, by_quorum: bool, at: Instant) ->
 }
 
 /// The wait after this many consecutive failures: none at first, then jittered and doubling.
-fn reopen_after(env: &Env, failed: u32) -> Duration {
-    failed.checked_sub(1).map_or(Duration::ZERO, |waits| Backoff::new(BACKOFF_MIN, BACKOFF_MAX).after(waits, env))
+fn reopen_wait(env: &Env, failed_openings: u32) -> Duration {
+    failed_openings
+        .checked_sub(1)
+        .map_or(Duration::ZERO, |waits| Backoff::new(REOPEN_WAIT_MIN, REOPEN_WAIT_MAX).after(waits, env))
 }
 
 #[cfg(test)]
@@ -220,7 +232,7 @@ mod tests {
             waits.push(env.now().since(began));
         }
         assert_eq!(waits[..2], [Duration::ZERO; 2], "at once the first time");
-        let bound = |n: u32| (BACKOFF_MIN * (1 << n)).min(BACKOFF_MAX);
+        let bound = |n: u32| (REOPEN_WAIT_MIN * (1 << n)).min(REOPEN_WAIT_MAX);
         for (n, wait) in (0..).zip(&waits[2..]) {
             assert!(bound(n) / 2 <= *wait && *wait <= bound(n) + Duration::from_millis(1), "{waits:?}");
         }
@@ -230,14 +242,14 @@ mod tests {
         assert!(all(follow.next().await));
 
         // A watch that ends at once counts as a failed opening. One that lasted reopens at once.
-        for (life, at_once) in [(Duration::ZERO, false), (BACKOFF_MAX, true)] {
+        for (life, at_once) in [(Duration::ZERO, false), (REOPEN_WAIT_MAX, true)] {
             env.sleep(life).await;
             put(&bucket, "seat:a", b"\xff").await;
             assert!(matches!(follow.next().await, WatchEvent::Interrupted(_)));
             put(&bucket, "seat:a", b"1").await;
             let began = env.now();
             assert!(all(follow.next().await));
-            assert_eq!(env.now().since(began) < BACKOFF_MAX / 2, at_once, "after a life of {life:?}");
+            assert_eq!(env.now().since(began) < REOPEN_WAIT_MAX / 2, at_once, "after a life of {life:?}");
         }
     }
 
@@ -304,7 +316,8 @@ mod tests {
         let memory = Memory::new(env.clone());
         let store = Faulty::new(memory.clone(), env.clone(), |_| Fault::None);
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
-        let (bucket, below) = (store.open(&spec).await.unwrap(), memory.open(&spec).await.unwrap());
+        let bucket = store.open(&spec).await.unwrap();
+        let below = memory.open(&spec).await.unwrap();
         let gone = put(&bucket, "seat:a", b"1").await;
         store.choose(move |call| match call.verb {
             Verb::KeyScan => Fault::Split(0),

@@ -1,5 +1,8 @@
 //! When a bucket's stream was created, and whether that same stream has lost acknowledged records.
 //!
+//! A write that gets an already used sequence shows a loss. But the records may return with another leader, and a stream that was
+//! created again has lost nothing. So a loss counts only until a description of the stream shows one of these.
+//!
 //! Uses the stream's descriptions. Tests: in this file.
 
 use coordproto::api::verdict::StreamWatermark;
@@ -8,22 +11,32 @@ use jiff::Timestamp;
 #[derive(Debug, Default)]
 pub(super) struct Lineage {
     pub(super) created: Option<Timestamp>,
-    /// What was known before the loss, and the first leader after it.
-    pub(super) loss: Option<(StreamWatermark, Option<Box<str>>)>,
+    pub(super) loss: Option<RecordLoss>,
+}
+
+#[derive(Debug)]
+pub(super) struct RecordLoss {
+    /// How far the stream had come before the loss.
+    known: StreamWatermark,
+    /// The leader in the first description after the loss. Its own later writes also raise the sequence, so they prove nothing.
+    first_leader: Option<Box<str>>,
 }
 
 impl Lineage {
-    /// A quorum has stored a write at a sequence that the stream had passed before.
-    pub(super) fn went_back(&mut self, known: StreamWatermark) {
-        self.loss = Some((known, None));
+    /// Records that a quorum has stored a write at a sequence that the stream had passed before.
+    pub(super) fn record_loss(&mut self, known: StreamWatermark) {
+        self.loss = Some(RecordLoss { known, first_leader: None });
     }
 
     /// A loss ends with a new stream, or with another leader that has reached the known sequence.
-    pub(super) fn described(&mut self, created: Timestamp, leader: &str, last_seq: u64) {
+    pub(super) fn record_description(&mut self, created: Timestamp, leader: &str, last_seq: u64) {
         self.created = Some(created);
-        self.loss.take_if(|(known, first)| {
-            known.is_replaced_by(created)
-                || **first.get_or_insert_with(|| leader.into()) != *leader && last_seq >= known.seq()
+        self.loss.take_if(|loss| {
+            if loss.known.is_replaced_by(created) {
+                return true;
+            }
+            let first_leader = loss.first_leader.get_or_insert_with(|| leader.into());
+            **first_leader != *leader && last_seq >= loss.known.seq()
         });
     }
 }
@@ -34,15 +47,17 @@ mod tests {
 
     #[test]
     fn loss_lasts_until_another_leader_has_the_sequence_or_the_stream_is_new() {
-        let (old, new) = (Timestamp::UNIX_EPOCH, Timestamp::MAX);
+        let old = Timestamp::UNIX_EPOCH;
+        let new = Timestamp::MAX;
         for (created, leader, seq, lasts) in
             [(old, "n1", 99, true), (old, "n2", 8, true), (old, "n2", 9, false), (new, "n1", 1, false)]
         {
-            let (mut lineage, mut known) = (Lineage::default(), StreamWatermark::default());
+            let mut lineage = Lineage::default();
+            let mut known = StreamWatermark::default();
             known.admit(old, 9).unwrap();
-            lineage.went_back(known);
-            lineage.described(old, "n1", 3);
-            lineage.described(created, leader, seq);
+            lineage.record_loss(known);
+            lineage.record_description(old, "n1", 3);
+            lineage.record_description(created, leader, seq);
             assert_eq!(lineage.loss.is_some(), lasts, "{leader} {seq}");
         }
     }

@@ -121,7 +121,7 @@ impl Store for Memory {
         drop(bucket);
         let clock = self.clock.clone();
         let notes = Arc::new(Notes::new(&self.clock.env));
-        notes.counted(records);
+        notes.set_records(records);
         notes.set_ages(ages, 0);
         Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, processes, clock, notes })
     }
@@ -251,7 +251,7 @@ impl Bucket for MemoryBucket {
 
     async fn standing(&self, _by: Instant) -> Result<StreamState, Unknown> {
         let stream = self.with(|state, clock| state.standing(clock));
-        self.notes.counted(stream.records);
+        self.notes.set_records(stream.records);
         Ok(stream)
     }
 
@@ -369,7 +369,8 @@ mod tests {
         for i in 0..KEYS_MAX {
             put(i).await;
         }
-        let (filter, by) = (Class::seat().filter(), bucket.deadline());
+        let filter = Class::seat().filter();
+        let by = bucket.deadline();
         let listed = bucket.list(&filter, &ReadConsistency::Leader, by).await.unwrap();
         assert_eq!(listed.entries, [], "markers count, and are not listed");
         assert_eq!(bucket.index(&filter, by).await.unwrap().names().count() as u64, KEYS_MAX);

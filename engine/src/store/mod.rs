@@ -1,23 +1,29 @@
 //! The storage interface below every slot: a bucket of keys with one revision each.
 //!
-//! [`nats`] and [`memory`] implement a broker's operations, and [`counting`] and [`faulty`] decorate them. [`listing`] and
-//! [`watch`] build the certified operations from them. It has only the operations that coordination records need.
+//! A backend implements only the broker's own requests, in [`Store`] and [`Bucket`]. Any member of a cluster may answer those, and
+//! a deposed leader may answer wrongly. The other modules build trustworthy operations from them, the same for every backend.
 //!
-//! Tests: in this file, and `tests/tests/contract.rs`.
+//! | job | modules |
+//! | --- | --- |
+//! | backends | [`nats`], [`memory`] |
+//! | decorators of a backend | [`counting`], [`faulty`] |
+//! | change one record | [`create`], [`replace`], [`modify`], [`remove`], with `settle.rs` for a write in doubt |
+//! | read many records | [`listing`] |
+//! | follow changes | [`watch`], and [`follow`], which reopens a watch |
+//! | maintain a whole bucket | [`bulk`], [`sweep`] |
+//! | encrypt values | [`sealing`] |
+//!
+//! Uses [`crate::jetstream`]. Tests: in this file, and `tests/tests/contract.rs`.
 
 pub mod bulk;
 pub mod counting;
 pub mod create;
 pub mod faulty;
 pub mod follow;
-mod full_scan;
-pub(crate) mod large;
 mod lineage;
 pub mod listing;
 pub mod memory;
-mod mirror;
 pub mod modify;
-pub(crate) mod names;
 pub mod nats;
 mod notes;
 mod opening;
@@ -53,7 +59,7 @@ use crate::election;
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
 pub use crate::jetstream::{Asked, Values};
-pub use full_scan::FullScanPolicy;
+pub use listing::full_scan::FullScanPolicy;
 pub(crate) use modify::ROUNDS;
 pub use notes::Notes;
 pub use opening::{BucketSpec, NAME_BYTES_MAX, OpenError};
@@ -118,12 +124,12 @@ pub enum Sent {
     Refused(Refusal),
 }
 
-/// A key's newest version, and what it says about earlier writes.
+/// A key's newest version, with the attempts that wrote it and its predecessors.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Last {
     /// The version.
     pub version: Version,
-    /// The writes that made it.
+    /// The attempts that it names. A writer in doubt looks for its own there.
     pub trail: Trail,
 }
 
@@ -141,9 +147,9 @@ pub struct Listing {
 /// What certifies a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReadConsistency {
-    /// The stream leader's reply. The listing begins at the request. But a leader that was cut off from its cluster answers
-    /// from its own replica for 10 to 20 s. A frozen one does so for milliseconds. Such a reply is accepted unless this
-    /// connection knows a later state.
+    /// The stream leader's reply. The listing begins at the request, with one exception. A leader that is cut off from its
+    /// cluster still answers with old data for 10 to 20 s, and one that was frozen does so for milliseconds. The listing
+    /// accepts such a reply, unless this connection knows a later state.
     Leader,
     /// A write that a quorum acknowledged. The listing begins when that write was *sent*, and contains nothing overwritten
     /// before it was stored. A caller that acts on a key's absence needs this. The listing may write another barrier.
@@ -175,7 +181,7 @@ pub enum Copy {
     TooMuch,
 }
 
-/// What one member holds of the requested names at one instant, removal markers included. A missing key may be live: a member
+/// One member's records under the requested keys and filters at one instant, removal markers included. A missing key may be live: a member
 /// that catches up drops overwritten revisions before it has the new ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaSnapshot {
@@ -197,7 +203,7 @@ pub struct Delivery {
 }
 
 /// An ordered scan of the newest revision of every key that a filter selects, followed by new writes. One member serves it.
-/// That member may be behind, and the scan cannot tell that it is complete.
+/// That member may be stale, and the scan cannot tell that it is complete.
 pub trait KeyScan: Send + 'static {
     /// How many records there were to deliver at its start.
     fn to_deliver(&self) -> u64;
@@ -275,7 +281,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         std::future::ready(Err(Unknown::settled("purge", self.name(), Cause::NoResponders)))
     }
 
-    /// Raises the bucket's age to the seat TTL, and stores the lease TTL beside it. A bucket that is at least as old stays as it is.
+    /// Raises the bucket's age to the seat TTL, and stores the lease TTL beside it. An age that is at least as long stays.
     ///
     /// # Errors
     /// [`Cause::NoResponders`] if the store cannot do it; otherwise unknown.
@@ -305,12 +311,12 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         by: Instant,
     ) -> impl Future<Output = Result<Self::KeyScan, Unknown>> + Send;
 
-    /// What one member holds of these keys and filters at one instant: one request, without a leader or a consumer. The member
-    /// may be behind, and may lack live keys.
+    /// A batched direct get: one member's records under these keys and filters at one instant. One request, without a leader or a consumer. The member
+    /// may be stale, and may lack live keys.
     fn copy(&self, names: &[&str], by: Instant) -> impl Future<Output = Result<Copy, Unknown>> + Send;
 
     /// A full scan: all records of one member, and the leader's state of the stream afterwards. It takes one request for every
-    /// 4 MiB. The member may be behind; [`FullScan::whole`] checks the result.
+    /// 4 MiB. The member may be stale; [`FullScan::whole`] checks the result.
     ///
     /// # Errors
     /// Unknown when it does not finish by the deadline.
@@ -322,7 +328,8 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// As [`Bucket::index`].
     fn standing(&self, by: Instant) -> impl Future<Output = Result<StreamState, Unknown>> + Send;
 
-    /// As [`Bucket::standing`], with all that a mirror needs. `None`, without a request, if the bucket cannot be mirrored.
+    /// As [`Bucket::standing`], with the first sequence, the size and the leader, which a reader by sequence needs. `None`,
+    /// without a request, if the bucket's settings do not allow [`Bucket::tail`].
     ///
     /// # Errors
     /// As [`Bucket::index`].
@@ -331,10 +338,10 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     }
 
     /// Up to `most` records that `filter` selects after sequence `after`, from one member at one instant: one request. The
-    /// member may be behind, and may lack live keys.
+    /// member may be stale, and may lack live keys.
     ///
     /// # Errors
-    /// [`Cause::NoResponders`] if the bucket cannot be mirrored; otherwise unknown.
+    /// [`Cause::NoResponders`] if the bucket cannot be read by sequence; otherwise unknown.
     fn tail(
         &self,
         filter: &Filter,
@@ -408,7 +415,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         async move { Ok(self.find(key, by).await?.map(|last| last.version)) }
     }
 
-    /// As [`Bucket::read`], for a key that is usually absent. That case costs less, and the other one a second request.
+    /// As [`Bucket::read`], for a key that is usually absent. An absent key costs less, and a present one a second request.
     fn read_rare(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
         async move {
             if self.notes().revision(key) == 0 && !election::needs_quorum() {
@@ -425,9 +432,9 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// As [`Bucket::read`], with the data that a change needs, see [`modify::Begin::Found`].
     fn find(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Last>, Unknown>> + Send {
         if election::needs_quorum() && self.replicas() > 1 {
-            Either::Left(Box::pin(settle::look_by_quorum(self, key, by)))
+            Either::Left(Box::pin(settle::read_newest_by_quorum(self, key, by)))
         } else {
-            Either::Right(settle::look(self, key, 0, by))
+            Either::Right(settle::read_newest(self, key, 0, by))
         }
     }
 
@@ -453,7 +460,8 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// Every key live throughout the listing, or unknown. [`ReadConsistency::Leader`] has an exception: a cut-off leader, for
     /// up to 20 s. `by` is the deadline of the whole listing. Dropping the future leaves no consumer behind.
     ///
-    /// Repeated listings of a class that mostly rests come from a mirror, which all clones of the bucket share.
+    /// Repeated listings of a class that rarely changes come from a mirror, which all clones of the bucket share. [`listing`]
+    /// describes the strategies.
     fn list(
         &self,
         filter: &Filter,
@@ -472,7 +480,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         seq: u64,
         by: Instant,
     ) -> impl Future<Output = Result<Vec<(Key, Version)>, Unknown>> + Send {
-        listing::since(self, filter, keys, seq, by)
+        listing::batches::read_since(self, filter, keys, seq, by)
     }
 
     /// A listing certified by the leader, then the changes after it, from the same scan.
@@ -486,7 +494,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
 
     /// Writes a [`Barrier`], without any other effect.
     fn barrier(&self, by: Instant) -> impl Future<Output = Result<Barrier, Unknown>> + Send {
-        listing::barrier(self, by)
+        listing::barrier::write(self, by)
     }
 }
 

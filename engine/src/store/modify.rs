@@ -1,6 +1,8 @@
 //! Read-modify-write: decides a key's new value from the current one, and stores it only if that is unchanged.
 //!
-//! After a conflict it decides again, for a bounded number of rounds. Tests: in this file.
+//! After a conflict it decides again, for a bounded number of rounds.
+//!
+//! Uses `settle.rs`, so that a change whose write was in doubt is not applied twice. Tests: in this file.
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
@@ -8,12 +10,12 @@ use coordproto::attempt::{AttemptId, Trail};
 use coordproto::key::Key;
 use coordproto::listing::Version;
 
-use super::settle::{Conditional, Known, Outcome, back_off, label, look};
+use super::settle::{ConditionalWrite, RecognisedBy, WriteOutcome, attempt_header, back_off, read_newest};
 use super::{Bucket, Last, Write};
 use crate::env::Instant;
 
-/// The most conflicts of one operation. A refusal because another write was in process does not count before a request's
-/// deadline.
+/// The most conflicts of one operation. A conflict counts only if the leader compared revisions. Refusals while another write
+/// is in process are limited by the deadline instead.
 pub(crate) const ROUNDS: u32 = 16;
 
 /// How a change begins.
@@ -44,7 +46,7 @@ pub enum Step<T, W = Write> {
 /// than this process has seen.
 ///
 /// # Errors
-/// A value too large, or unknown, reported as `op` about `about`.
+/// A value too large, or unknown, with `op` as its operation and `about` as its resource.
 pub async fn modify<B: Bucket, T>(
     bucket: &B,
     key: &Key,
@@ -52,84 +54,99 @@ pub async fn modify<B: Bucket, T>(
     (op, about): (&'static str, &str),
     mut decide: impl FnMut(Option<&Bytes>) -> Result<Step<T>, Cause>,
 ) -> Result<T, Error> {
-    let decide = |stands: Option<&Version>| decide(stands.and_then(|version| version.value.as_ref()));
+    let decide = |current: Option<&Version>| decide(current.and_then(|version| version.value.as_ref()));
     let changed = change(bucket, key, begin, None, decide).await;
     changed.map(|(answer, _)| answer).map_err(|error| error.during(op, about))
 }
 
-/// The version that a change left.
-pub(crate) struct Left {
+/// The key's version after a change.
+pub(crate) struct FinalVersion {
     /// The version that the last decision was about.
     found: Option<Last>,
-    /// What replaced it.
-    stored: Option<(Write, u64, AttemptId)>,
+    /// The write that replaced it. `None` if the decision was to keep it.
+    stored: Option<StoredWrite>,
 }
 
-impl Left {
+struct StoredWrite {
+    write: Write,
+    revision: u64,
+    attempt: AttemptId,
+}
+
+impl FinalVersion {
     /// Its revision, 0 for none.
     pub(crate) fn revision(&self) -> u64 {
         match &self.stored {
-            Some((_, revision, _)) => *revision,
+            Some(stored) => stored.revision,
             None => self.found.as_ref().map_or(0, |last| last.version.revision),
         }
     }
 
-    /// The version, for the next change to begin with.
+    /// The version as a read would return it, so that the next change can begin without a read.
     pub(crate) fn last<B: Bucket>(self, bucket: &B) -> Option<Last> {
-        let Some((write, revision, attempt)) = self.stored else { return self.found };
+        let Some(StoredWrite { write, revision, attempt }) = self.stored else { return self.found };
         let value = match write {
             Write::Value(value) => Some(value),
             Write::Removal => None,
         };
-        // The header names attempts of other processes. Without any, the revision from which it is complete says as much.
-        let over = self.found.as_ref().map_or(0, |last| last.trail.complete_from(last.version.revision));
-        let names_others = self.found.as_ref().is_some_and(|last| {
-            last.trail.others() > 0 || last.trail.attempt().is_some_and(|made| !bucket.notes().is_settled(made))
+        // The next write must pass on the attempts that may be unsettled. Without any, it needs no text: it is enough to know
+        // from which revision on the trail is complete.
+        let complete_from = self.found.as_ref().map_or(0, |last| last.trail.complete_from(last.version.revision));
+        let has_unsettled_attempts = self.found.as_ref().is_some_and(|last| {
+            last.trail.others() > 0 || last.trail.attempt().is_some_and(|earlier| !bucket.notes().is_settled(earlier))
         });
-        let text = names_others.then(|| label(bucket, self.found.as_ref(), attempt).into());
+        let text = has_unsettled_attempts.then(|| attempt_header(bucket, self.found.as_ref(), attempt).into());
         let version = Version { revision, written: bucket.env().wall(), value };
-        Some(Last { version, trail: Trail { over: Some(over), text } })
+        Some(Last { version, trail: Trail { over: Some(complete_from), text } })
     }
 }
 
-/// As [`modify`], but decides on the current version, and also returns the version that it left.
+/// As [`modify`], but `decide` gets the whole version, and the key's final version is returned too.
 ///
-/// With `follow` it retries until that instant, through conflicts and lost replies. Without it, a lost reply is unknown at
-/// once.
+/// With `retry_until`, it continues until that instant, through any number of conflicts and through lost replies. Without it, a
+/// lost reply is unknown at once.
 pub(crate) async fn change<B: Bucket, T>(
     bucket: &B,
     key: &Key,
     begin: Begin,
-    follow: Option<Instant>,
+    retry_until: Option<Instant>,
     mut decide: impl FnMut(Option<&Version>) -> Result<Step<T>, Cause>,
-) -> Result<(T, Left), Error> {
-    let by = follow.unwrap_or_else(|| bucket.deadline());
+) -> Result<(T, FinalVersion), Error> {
+    let by = retry_until.unwrap_or_else(|| bucket.deadline());
     let unknown = |cause| Error::from(Unknown::settled("change", key.as_str(), cause));
     let mut found = match begin {
-        Begin::Reading if follow.is_some() => look_until(bucket, key, by).await?,
-        Begin::Reading => look(bucket, key, 0, by).await?,
+        Begin::Reading if retry_until.is_some() => read_with_retries(bucket, key, by).await?,
+        Begin::Reading => read_newest(bucket, key, 0, by).await?,
         Begin::Writing => None,
         Begin::Found(found) => found,
     };
     let mut rounds = 0;
-    let mut losses = 0;
-    while rounds < ROUNDS || follow.is_some() {
-        let stands = found.as_ref().map(|last| &last.version);
-        let over = stands.map_or(0, |version| version.revision);
-        let (write, answer) = match decide(stands).map_err(unknown)? {
+    let mut conflicts = 0;
+    while rounds < ROUNDS || retry_until.is_some() {
+        let current = found.as_ref().map(|last| &last.version);
+        let (write, answer) = match decide(current).map_err(unknown)? {
             Step::Put(write, answer) => (write, answer),
-            Step::Keep(answer) => return Ok((answer, Left { found, stored: None })),
+            Step::Keep(answer) => return Ok((answer, FinalVersion { found, stored: None })),
         };
-        let known = Known::Version(found.as_ref());
-        let follow = follow.is_some();
-        let sent = write.clone();
-        match (Conditional { bucket, key, write: sent, over, known, losses, by, follow }).settle().await? {
-            Outcome::Stored(revision, attempt) => {
-                return Ok((answer, Left { found, stored: Some((write, revision, attempt)) }));
+        let outcome = ConditionalWrite {
+            bucket,
+            key,
+            write: write.clone(),
+            over: current.map_or(0, |version| version.revision),
+            recognised_by: RecognisedBy::AttemptOver(found.as_ref()),
+            earlier_conflicts: conflicts,
+            by,
+            resends_lost: retry_until.is_some(),
+        }
+        .settle()
+        .await?;
+        match outcome {
+            WriteOutcome::Stored { revision, attempt } => {
+                return Ok((answer, FinalVersion { found, stored: Some(StoredWrite { write, revision, attempt }) }));
             }
-            Outcome::Conflict { found: stands, compared } => {
-                found = stands;
-                losses = losses + 1;
+            WriteOutcome::Conflict { found: newer, compared } => {
+                found = newer;
+                conflicts += 1;
                 rounds += u32::from(compared);
             }
         }
@@ -138,9 +155,9 @@ pub(crate) async fn change<B: Bucket, T>(
 }
 
 /// Reads again while there is no leader or no connection, until `by`.
-async fn look_until<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<Last>, Unknown> {
+async fn read_with_retries<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<Last>, Unknown> {
     for waits in 0.. {
-        match look(bucket, key, 0, by).await {
+        match read_newest(bucket, key, 0, by).await {
             Err(_) if bucket.env().now() < by => back_off(bucket.env(), waits, 0).await,
             found => return found,
         }

@@ -1,7 +1,8 @@
 //! The store on NATS JetStream: a bucket is a stream `KV_<bucket>` that keeps one revision per key.
 //!
-//! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and a copy is a batched direct get. Tests:
-//! `tests/tests/contract.rs`.
+//! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and [`Bucket::copy`] is a batched direct get.
+//!
+//! Uses [`crate::jetstream`]. Tests: `tests/tests/contract.rs`.
 
 mod index;
 mod page;
@@ -29,9 +30,10 @@ use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
 
+use self::index::{IndexPage, IndexPages};
 pub use self::scan::NatsPass;
 pub use self::size::BucketSize;
-use super::listing::END_WITHIN;
+use super::listing::key_scan::CONSUMER_DELETE_TIMEOUT;
 use super::opening::check_stream;
 use super::{
     Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, ReplicaSnapshot, Sent, Store, Values, Write,
@@ -45,15 +47,15 @@ use crate::jetstream::{self, BatchGet, Jetstream, Record, Tombstone};
 use crate::{election, tasks};
 
 /// How long opening a bucket may take. A new cluster must first elect leaders.
-const OPEN_WITHIN: Duration = Duration::from_secs(30);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How many streams all handles to a store create at once.
-const MAKING_AT_ONCE: usize = 4;
+const CONCURRENT_CREATIONS: usize = 4;
 
 /// A key that is never written: no name escapes to it.
-const PROBE: &str = "=probe";
+const PROBE_KEY: &str = "=probe";
 
-const NOT_FOUND: Cause = Cause::Unavailable { code: 404, err_code: 10059 };
+const STREAM_NOT_FOUND: Cause = Cause::Unavailable { code: 404, err_code: 10059 };
 
 /// A store over one connection.
 #[derive(Clone)]
@@ -61,11 +63,11 @@ pub struct Nats {
     jetstream: Jetstream,
     storage: Storage,
     /// Limits concurrent stream creations. Each needs a decision of the meta leader and then its own election.
-    making: Arc<Semaphore>,
+    creations: Arc<Semaphore>,
     /// The size of each limited bucket in bytes, by the name of its slot.
     sizes: Arc<BTreeMap<&'static str, u64>>,
     /// The start of the names of buckets that only other processes create.
-    left_to_others: Option<Arc<str>>,
+    foreign_prefix: Option<Arc<str>>,
 }
 
 impl Nats {
@@ -74,9 +76,9 @@ impl Nats {
         Nats {
             jetstream,
             storage,
-            making: Arc::new(Semaphore::new(MAKING_AT_ONCE)),
+            creations: Arc::new(Semaphore::new(CONCURRENT_CREATIONS)),
             sizes: Arc::default(),
-            left_to_others: None,
+            foreign_prefix: None,
         }
     }
 
@@ -87,11 +89,11 @@ impl Nats {
 
     /// Creates no bucket of the fleet with this prefix. The opening of a missing one waits for another process.
     pub(crate) fn joining(self, prefix: &str) -> Nats {
-        Nats { left_to_others: Some(format!("{prefix}_").into()), ..self }
+        Nats { foreign_prefix: Some(format!("{prefix}_").into()), ..self }
     }
 
-    fn creates(&self, spec: &BucketSpec) -> bool {
-        self.left_to_others.as_ref().is_none_or(|start| !spec.name.starts_with(&**start))
+    fn may_create(&self, spec: &BucketSpec) -> bool {
+        self.foreign_prefix.as_ref().is_none_or(|start| !spec.name.starts_with(&**start))
     }
 
     /// The connection.
@@ -107,20 +109,20 @@ impl Nats {
         self.jetstream.delete_stream(&stream_of(bucket), self.jetstream.deadline()).await
     }
 
-    /// The configuration of a bucket's stream, which is created if it does not exist, and its description. Writes from
-    /// this connection reach it by then.
+    /// Creates a bucket's stream if it does not exist, and waits until writes from this connection reach it. Returns the
+    /// stream's configuration and description.
     async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, api::Info), OpenError> {
         let js = &self.jetstream;
         let env = self.jetstream.env();
         let stream = stream_of(&spec.name);
-        let until = env.now() + OPEN_WITHIN;
-        let longest = Duration::from_millis(if self.creates(spec) { 320 } else { 3000 });
+        let until = env.now() + OPEN_TIMEOUT;
+        let longest = Duration::from_millis(if self.may_create(spec) { 320 } else { 3000 });
         let mut retry = Backoff::new(longest / 32, longest);
         let mut refused = None;
         loop {
             // A refusal or a missing reply is not final: the next read of the stream decides.
             let unknown = match js.info(&stream, None, js.deadline().min(until)).await {
-                Ok(Some(info)) => match self.reaches(&spec.name, js.deadline().min(until)).await {
+                Ok(Some(info)) => match self.check_writes_reach_leader(&spec.name, js.deadline().min(until)).await {
                     Ok(()) => {
                         let found = info.config().map(|config| (config, info));
                         return found.map_err(|garbage| Unknown::settled("open", &*spec.name, garbage.into()).into());
@@ -128,12 +130,18 @@ impl Nats {
                     Err(unknown) => Some(unknown),
                 },
                 Ok(None) | Err(Unknown { cause: Cause::Unavailable { err_code: NO_JETSTREAM, .. }, .. }) => {
-                    // The refusal counts only now: another node may have created the stream in the account's last place.
+                    // A refusal is final only if the stream is still missing. The broker also refuses when another node has just
+                    // created this same stream as the last one that the account allows.
                     if let Some(refusal) = &refused {
                         return Err(refused_bucket(&spec.name, refusal));
                     }
-                    // The next read shows the result.
-                    self.make(spec, until).await.map(|refusal| refused = refusal).err()
+                    match self.create_stream(spec, until).await {
+                        Ok(refusal) => {
+                            refused = refusal;
+                            None
+                        }
+                        Err(unknown) => Some(unknown),
+                    }
                 }
                 Err(unknown) => Some(unknown),
             };
@@ -147,13 +155,14 @@ impl Nats {
         }
     }
 
-    async fn make(&self, spec: &BucketSpec, until: Instant) -> Result<Option<Lasting>, Unknown> {
-        if !self.creates(spec) {
-            return Err(Unknown::settled("open", &*spec.name, NOT_FOUND));
+    /// Requests the creation of a stream. Returns the broker's refusal, if a retry cannot change it.
+    async fn create_stream(&self, spec: &BucketSpec, until: Instant) -> Result<Option<Lasting>, Unknown> {
+        if !self.may_create(spec) {
+            return Err(Unknown::settled("open", &*spec.name, STREAM_NOT_FOUND));
         }
-        let late = |_| Unknown::settled("create stream", &*spec.name, Cause::Timeout);
-        let turn = self.jetstream.env().within(until, self.making.acquire()).await.map_err(late)?;
-        let _turn = turn.expect("the semaphore is never closed");
+        let timeout = |_| Unknown::settled("create stream", &*spec.name, Cause::Timeout);
+        let permit = self.jetstream.env().within(until, self.creations.acquire()).await.map_err(timeout)?;
+        let _permit = permit.expect("the semaphore is never closed");
         let age = spec.age.unwrap_or_default();
         let mut config = StreamConfig::bucket(&spec.name, age, self.storage, usize::from(spec.replicas));
         config.max_bytes = self.max_bytes(&spec.name).unwrap_or(config.max_bytes);
@@ -162,8 +171,8 @@ impl Nats {
 
     /// Checks that a write from this connection reaches the leader. After a stream's creation, other members may not yet know
     /// its subjects. This write expects a revision of a key that has none, so the leader refuses it.
-    async fn reaches(&self, bucket: &str, by: Instant) -> Result<(), Unknown> {
-        let subject = format!("$KV.{bucket}.{PROBE}");
+    async fn check_writes_reach_leader(&self, bucket: &str, by: Instant) -> Result<(), Unknown> {
+        let subject = format!("$KV.{bucket}.{PROBE_KEY}");
         match self.jetstream.put(&subject, jetstream::Write::at(1), Bytes::new(), by).await {
             Ok(_refused) => Ok(()),
             Err(Error::Unknown(unknown)) => Err(unknown),
@@ -183,6 +192,10 @@ fn stream_of(bucket: &str) -> String {
     format!("KV_{bucket}")
 }
 
+fn stream_state(info: &api::Info) -> StreamState {
+    StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages }
+}
+
 impl Store for Nats {
     type Bucket = NatsBucket;
 
@@ -200,7 +213,11 @@ impl Store for Nats {
 
     async fn open_or_create(&self, slot: &Slot, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
         // A process that creates no bucket has no settings that could differ.
-        if self.creates(spec) { super::opening::open_or_create(self, slot, spec).await } else { self.open(spec).await }
+        if self.may_create(spec) {
+            super::opening::open_or_create(self, slot, spec).await
+        } else {
+            self.open(spec).await
+        }
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
@@ -218,7 +235,7 @@ impl Store for Nats {
         }
         let mut notes = Notes::new(self.jetstream.env());
         notes.distance = self.jetstream.distance().clone();
-        notes.counted(info.messages);
+        notes.set_records(info.messages);
         notes.set_ages(info.ages(), info.last_seq);
         Ok(NatsBucket {
             jetstream: self.jetstream.clone(),
@@ -227,24 +244,25 @@ impl Store for Nats {
             prefix: format!("$KV.{}.", spec.name).into(),
             age: age(&config),
             replicas: u8::try_from(config.replicas).unwrap_or(u8::MAX),
-            one_revision: config.max_msgs_per_subject == 1,
-            has_tail: config.max_msgs_per_subject == 1 && config.allow_direct,
+            keeps_one_revision: config.max_msgs_per_subject == 1,
+            reads_by_sequence: config.max_msgs_per_subject == 1 && config.allow_direct,
             notes: Arc::new(notes),
-            probing: Arc::default(),
+            is_checking_rollback: Arc::default(),
             size: Arc::default(),
         })
     }
 }
 
 /// How long a probe waits for its reply before a read replaces it.
-const PROBE_WITHIN: Duration = Duration::from_millis(250);
+const REVISION_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// How long all replies may be stale before a write finds the reason.
-const STALE_FOR: Duration = Duration::from_secs(1);
+/// The time for one try of a read. If all its replies are stale, a write checks whether the stream went back.
+const STALE_TRY_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Probing(Arc<AtomicBool>);
+/// Ends a check for a rollback, also when its request is cancelled.
+struct RollbackCheckGuard(Arc<AtomicBool>);
 
-impl Drop for Probing {
+impl Drop for RollbackCheckGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -260,12 +278,13 @@ pub struct NatsBucket {
     prefix: Arc<str>,
     age: Option<Duration>,
     replicas: u8,
-    one_revision: bool,
-    /// Whether its settings allow a mirror.
-    has_tail: bool,
+    /// Whether the stream keeps only the newest revision of each key.
+    keeps_one_revision: bool,
+    /// Whether its settings allow [`Bucket::tail`], which mirrors and pages need.
+    reads_by_sequence: bool,
     notes: Arc<Notes>,
-    /// Whether a probe is under way, to see if the stream went back to an older copy.
-    probing: Arc<AtomicBool>,
+    /// Whether a request is checking if the stream went back to an older copy.
+    is_checking_rollback: Arc<AtomicBool>,
     size: Arc<parking_lot::Mutex<Option<BucketSize>>>,
 }
 
@@ -274,50 +293,59 @@ impl NatsBucket {
         self.jetstream.joined(&self.prefix, key)
     }
 
+    /// The subject of a filter. For all keys it is the bare wildcard, for which the server has shortcuts.
+    fn filter_subject(&self, filter: &Filter) -> Subject {
+        if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) }
+    }
+
     /// The subject of messages to a process. No stream stores it.
-    fn process(&self, name: &str) -> String {
+    fn process_subject(&self, name: &str) -> String {
         format!("_CREWLET.{}.{name}", self.name)
     }
 
     /// Whether to send a failed read again before `by`. If all replies stay stale, the stream may have gone back to an older
     /// copy, and only a write shows that.
-    async fn asks_again(&self, unknown: &Unknown, by: Instant) -> bool {
+    async fn should_retry(&self, unknown: &Unknown, by: Instant) -> bool {
         if self.env().now() >= by || unknown.cause == Cause::Disconnected {
             return false;
         }
         if matches!(unknown.cause, Cause::Stale { .. }) {
-            self.probe(by).await;
+            self.check_for_rollback(by).await;
         }
         true
     }
 
     /// The deadline of one try among several.
-    fn patience(&self, by: Instant) -> Instant {
-        by.min(self.env().now() + self.jetstream.try_within(STALE_FOR))
+    fn try_deadline(&self, by: Instant) -> Instant {
+        by.min(self.env().now() + self.jetstream.try_within(STALE_TRY_TIMEOUT))
     }
 
-    async fn probe(&self, by: Instant) {
-        if self.probing.swap(true, Ordering::AcqRel) {
-            // Another request is already waiting for this probe.
-            self.env().sleep_until(by.min(self.env().now() + STALE_FOR / 10)).await;
+    /// Writes to the stream, to find out whether it went back to an older copy. If so, the write gets a sequence that this
+    /// connection has seen before, and [`Bucket::send`] records that.
+    async fn check_for_rollback(&self, by: Instant) {
+        if self.is_checking_rollback.swap(true, Ordering::AcqRel) {
+            // Another request is already checking, so give its write a moment.
+            self.env().sleep_until(by.min(self.env().now() + STALE_TRY_TIMEOUT / 10)).await;
             return;
         }
-        let probing = Probing(self.probing.clone());
+        let guard = RollbackCheckGuard(self.is_checking_rollback.clone());
         if let Err(error) = self.send(&Key::barrier(), Write::Value(Bytes::new()), None, by).await {
             tracing::debug!(bucket = &*self.name, %error, "stale_answers_not_explained");
         }
-        drop(probing);
+        drop(guard);
     }
 
-    async fn info(&self, page: Option<(&str, u64)>, by: Instant) -> Result<Option<api::Info>, Unknown> {
+    /// The leader's description of the stream, with a page of its index on request. It also updates the bucket's notes.
+    async fn info(&self, page: Option<IndexPage<'_>>, by: Instant) -> Result<Option<api::Info>, Unknown> {
         loop {
             let work = page.map_or(Duration::ZERO, |_| self.index_work(by));
-            match self.jetstream.info_page(&self.stream, page, work, by.min(self.patience(by) + work)).await {
-                Err(unknown) if self.asks_again(&unknown, by).await => {}
+            let page = page.map(|page| (page.subject, page.offset));
+            match self.jetstream.info_page(&self.stream, page, work, by.min(self.try_deadline(by) + work)).await {
+                Err(unknown) if self.should_retry(&unknown, by).await => {}
                 Ok(Some(info)) => {
-                    self.notes.counted(info.messages);
+                    self.notes.set_records(info.messages);
                     let leader = if let api::Leadership::Led(leader) = &info.leadership { &**leader } else { "" };
-                    self.notes.lineage.lock().described(info.created, leader, info.last_seq);
+                    self.notes.lineage.lock().record_description(info.created, leader, info.last_seq);
                     self.notes.set_ages(info.ages(), info.last_seq);
                     return Ok(Some(info));
                 }
@@ -332,7 +360,7 @@ impl NatsBucket {
     /// Unknown without a leader.
     pub async fn replica_states(&self) -> Result<Vec<ReplicaState>, Unknown> {
         const OP: &str = "replicas";
-        let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.gone(OP))?;
+        let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.stream_not_found(OP))?;
         self.note_size(&info);
         info.replicas().map_err(|garbage| self.unknown(OP, garbage.into()))
     }
@@ -351,8 +379,8 @@ impl NatsBucket {
     }
 
     /// The stream was opened and is now not found: it was deleted, or the reply is stale.
-    fn gone(&self, op: &'static str) -> Unknown {
-        self.unknown(op, NOT_FOUND)
+    fn stream_not_found(&self, op: &'static str) -> Unknown {
+        self.unknown(op, STREAM_NOT_FOUND)
     }
 
     /// The key of a subject; `None` for a key of another writer's format.
@@ -360,7 +388,8 @@ impl NatsBucket {
         Key::parse(subject.strip_prefix(&*self.prefix)?).ok()
     }
 
-    fn version(&self, record: Record) -> Option<(Key, Version)> {
+    /// As [`NatsBucket::key`] with the version, but it also accepts the key of a barrier.
+    fn entry(&self, record: Record) -> Option<(Key, Version)> {
         let name = record.subject.strip_prefix(&*self.prefix)?;
         let key = Key::parse(name).ok().or_else(|| Some(Key::barrier()).filter(|barrier| barrier.as_str() == name))?;
         let value = record.marker.is_none().then_some(record.value);
@@ -399,9 +428,9 @@ impl Bucket for NatsBucket {
         let subject = self.subject(key.as_str());
         let restarts = self.jetstream.restarts();
         let stored = loop {
-            match self.jetstream.last(&self.stream, &subject, at_least, self.patience(by)).await {
+            match self.jetstream.last(&self.stream, &subject, at_least, self.try_deadline(by)).await {
                 // After the stream went back to an older copy, `at_least` no longer applies.
-                Err(unknown) if self.asks_again(&unknown, by).await && self.jetstream.restarts() == restarts => {}
+                Err(unknown) if self.should_retry(&unknown, by).await && self.jetstream.restarts() == restarts => {}
                 answer => break answer?,
             }
         };
@@ -415,9 +444,13 @@ impl Bucket for NatsBucket {
     async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
         let subject = self.subject(key.as_str());
         let probe = self.jetstream.probe(&subject, by);
-        match self.env().within(by.min(self.env().now() + self.jetstream.try_within(PROBE_WITHIN)), probe).await {
+        match self
+            .env()
+            .within(by.min(self.env().now() + self.jetstream.try_within(REVISION_PROBE_TIMEOUT)), probe)
+            .await
+        {
             Ok(Ok(revision)) => Ok(revision),
-            // A read is sent again until a leader answers. It also works while a write of the key is in process.
+            // Fall back to a read. Unlike a probe, it is resent until a leader answers, and works during a write of the key.
             Ok(Err(_)) | Err(_) => Ok(self.last(key, 0, by).await?.map_or(0, |last| last.version.revision)),
         }
     }
@@ -438,7 +471,7 @@ impl Bucket for NatsBucket {
             api::Put::Stored { revision, duplicate } => {
                 if revision <= known.seq() && !duplicate {
                     self.jetstream.went_back(&self.stream, known.seq(), revision);
-                    self.notes.lineage.lock().went_back(known);
+                    self.notes.lineage.lock().record_loss(known);
                 }
                 Sent::Stored(revision)
             }
@@ -453,13 +486,13 @@ impl Bucket for NatsBucket {
 
     async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
         // Only with a bare wildcard does the server move the sequence.
-        let subject = if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) };
+        let subject = self.filter_subject(filter);
         self.jetstream.purge(&self.stream, &subject, Some(through), self.jetstream.deadline()).await.map(drop)
     }
 
     async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
         const OP: &str = "raise age";
-        let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.gone(OP))?;
+        let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.stream_not_found(OP))?;
         let mut config = info.config().map_err(|garbage| self.unknown(OP, garbage.into()))?;
         if config.max_age < ages.seat_ttl {
             let from = config.max_age;
@@ -472,11 +505,11 @@ impl Bucket for NatsBucket {
     }
 
     async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
-        self.read_index(filter, false, by).await
+        self.read_index(filter, IndexPages::One, by).await
     }
 
     async fn paged_index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
-        self.read_index(filter, true, by).await
+        self.read_index(filter, IndexPages::Many, by).await
     }
 
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<NatsPass, Unknown> {
@@ -489,34 +522,34 @@ impl Bucket for NatsBucket {
         match self.jetstream.last_many(&self.stream, &subjects, by).await? {
             BatchGet::TooMuch => Ok(Copy::TooMuch),
             BatchGet::Snapshot(snapshot) => {
-                let held = snapshot.records.into_iter().filter_map(|record| self.version(record));
+                let held = snapshot.records.into_iter().filter_map(|record| self.entry(record));
                 Ok(Copy::Whole(ReplicaSnapshot { entries: held.collect(), last_seq: snapshot.last_seq }))
             }
         }
     }
 
     async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
-        if !self.one_revision {
+        if !self.keeps_one_revision {
             // With several revisions per key, the server walks a fixed list, and stops at the first revision that is gone.
             return Err(self.unknown("drain", Cause::Garbage("a bucket with several revisions of a key".into())));
         }
         let mut entries = Vec::with_capacity(self.notes.records().min(KEYS_MAX) as usize);
         let mut others = 0;
-        let take = |record| match self.version(record) {
+        let take = |record| match self.entry(record) {
             Some(entry) => entries.push(entry),
             None => others += 1,
         };
         // With a bare wildcard, the server skips the matching of subjects.
         let drained = self.jetstream.drain(&self.stream, ">", by, take).await?;
         let last = drained.last();
-        let ended = drained.end(self.env().now() + END_WITHIN).unwrap_or_else(|unknown| {
+        let ended = drained.end(self.env().now() + CONSUMER_DELETE_TIMEOUT).unwrap_or_else(|unknown| {
             // The delivered records stay valid, and the broker removes the consumer by itself.
             tracing::debug!(%unknown, "scan_consumer_left_to_its_timeout");
         });
         let after = match select(Box::pin(ended), pin!(self.standing(by))).await {
             Either::Left(((), after)) => after.await,
             Either::Right((after, ended)) => {
-                // A deletion needs a quorum, and the result does not depend on it.
+                // Deleting the consumer needs a quorum. The scan's result does not depend on that, so do not wait.
                 tasks::detach(ended);
                 after
             }
@@ -526,27 +559,27 @@ impl Bucket for NatsBucket {
 
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
         let info = self.info(None, by).await?;
-        let info = info.ok_or_else(|| self.gone("info"))?;
-        Ok(StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages })
+        let info = info.ok_or_else(|| self.stream_not_found("info"))?;
+        Ok(stream_state(&info))
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
-        if !self.has_tail {
+        if !self.reads_by_sequence {
             return Ok(None);
         }
-        let info = self.info(None, by).await?.ok_or_else(|| self.gone("info"))?;
-        let stream = StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages };
+        let info = self.info(None, by).await?.ok_or_else(|| self.stream_not_found("info"))?;
+        let stream = stream_state(&info);
         let resets = self.jetstream.link().borrow().losses + self.jetstream.restarts();
         let origin = Origin::new(info.created, info.leader_since(), resets);
         Ok(Some(Head::new(stream, info.first_seq, info.bytes(), origin)))
     }
 
     async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
-        if !self.has_tail {
+        if !self.reads_by_sequence {
             return Err(self.unknown("tail", Cause::NoResponders));
         }
         // With a bare wildcard, the server counts the rest without matching subjects.
-        let subject = if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) };
+        let subject = self.filter_subject(filter);
         let (records, pending) = self.batch_after(&subject, after, most, by).await?;
         Ok(self.tail_of(records, pending))
     }
@@ -564,11 +597,11 @@ impl Bucket for NatsBucket {
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
-        self.jetstream.ask(&self.process(name), message, by).await
+        self.jetstream.ask(&self.process_subject(name), message, by).await
     }
 
     async fn serve(&self, name: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
-        self.jetstream.serve(&self.process(name)).await
+        self.jetstream.serve(&self.process_subject(name)).await
     }
 
     fn may_be_lost(&self, revision: u64) -> bool {
@@ -576,7 +609,7 @@ impl Bucket for NatsBucket {
     }
 
     fn notes(&self) -> &Notes {
-        self.notes.at_restart(self.jetstream.restarts());
+        self.notes.set_restarts(self.jetstream.restarts());
         &self.notes
     }
 }

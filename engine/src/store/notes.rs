@@ -9,7 +9,7 @@
 //! - Whether its seats are bound.
 //! - The counts of its operations.
 //!
-//! Tests: in this file.
+//! Uses no I/O. Tests: in this file.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
@@ -20,14 +20,13 @@ use std::time::Duration;
 use coordproto::api::ages::Ages;
 use coordproto::attempt::AttemptId;
 use coordproto::key::{Filter, Key};
-use coordproto::listing::StreamState;
 use parking_lot::Mutex;
 
 use super::FullScanPolicy;
-use super::large::Unfinished;
 use super::lineage::Lineage;
-use super::mirror::Mirrors;
-use super::names::PagedClasses;
+use super::listing::mirror::Mirrors;
+use super::listing::names::PagedClasses;
+use super::listing::unfinished::UnfinishedCache;
 use super::operation::Counters;
 use super::sealing::Sealing;
 use crate::distance::Distance;
@@ -35,10 +34,10 @@ use crate::env::{Env, Instant};
 
 /// For how many keys revisions are noted. At the limit the older notes go, and a stale reply about their keys is no longer
 /// detected.
-const NOTED_MAX: usize = 1 << 14;
+const NOTED_KEYS_MAX: usize = 1 << 14;
 
 /// How long a note is worth keeping: longer than a deposed leader answers.
-const NOTED_FOR: Duration = Duration::from_secs(60);
+const NOTE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The bits of a process's name in an [`AttemptId`].
 const WRITER_BITS: u32 = 40;
@@ -46,34 +45,47 @@ const WRITER_BITS: u32 = 40;
 /// The notes of one opened bucket. All its clones share them.
 #[derive(Debug)]
 pub struct Notes {
-    pub(super) drains: FullScanPolicy,
+    pub(super) full_scans: FullScanPolicy,
     pub(super) mirrors: Mirrors,
-    pub(super) unfinished: Box<Unfinished>,
-    pub(super) paged: PagedClasses,
+    pub(super) unfinished: Box<UnfinishedCache>,
+    pub(super) paged_classes: PagedClasses,
     /// The marker sweep of a large bucket has passed this sequence.
-    pub(super) swept: AtomicU64,
+    pub(super) swept_through: AtomicU64,
     pub(super) lineage: Box<Mutex<Lineage>>,
     pub(super) sealing: OnceLock<Sealing>,
     pub(crate) distance: Distance,
     pub(crate) counters: Box<Counters>,
     /// How many records the bucket had at the last look.
     records: AtomicU64,
-    /// With the stream's last sequence when they were first seen.
-    ages: Mutex<(Option<Ages>, u64)>,
-    /// By the key's hash.
-    revisions: Mutex<HashMap<u64, Noted, Hasher>>,
+    ages: Mutex<SeenAges>,
+    /// The newest known revision of each key, by the key's hash.
+    revisions: Mutex<HashMap<u64, SeenRevision, KeyHasher>>,
     opened: Instant,
+    /// The newest known revision of any key.
     newest: AtomicU64,
+    /// How often the store has gone back to an older copy.
     restarts: AtomicU64,
+    /// This process's name in its attempt ids.
     writer: u64,
-    attempts: Mutex<Attempts>,
+    attempts: Mutex<OwnAttempts>,
 }
 
-type Hasher = BuildHasherDefault<DefaultHasher>;
+/// The durations of a bucket whose seats are bound.
+#[derive(Debug, Default)]
+struct SeenAges {
+    ages: Option<Ages>,
+    /// The stream's last sequence when they were first seen.
+    last_seq: u64,
+}
 
-/// An [`Instant`] would double its size, and a busy node has [`NOTED_MAX`] for each of several buckets.
+type KeyHasher = BuildHasherDefault<DefaultHasher>;
+
+/// A key's newest known revision, and when it was seen.
+///
+/// The time is packed, because an [`Instant`] would double the size. A busy node has [`NOTED_KEYS_MAX`] of these in each of
+/// several buckets.
 #[derive(Clone, Copy, Debug)]
-struct Noted {
+struct SeenRevision {
     revision: u64,
     /// The time since the bucket was opened.
     seconds: u32,
@@ -82,7 +94,7 @@ struct Noted {
     erased: bool,
 }
 
-impl Noted {
+impl SeenRevision {
     /// `now` is the time since the bucket was opened.
     fn age(self, now: Duration) -> Duration {
         now.saturating_sub(Duration::from_millis(u64::from(self.seconds) * 1000 + u64::from(self.millis)))
@@ -90,22 +102,24 @@ impl Noted {
 }
 
 #[derive(Debug, Default)]
-struct Attempts {
+struct OwnAttempts {
+    /// The number of the latest attempt.
     last: u64,
-    under_way: Vec<u64>,
+    /// The numbers of the attempts without a result.
+    pending: Vec<u64>,
 }
 
 impl Notes {
     /// Empty notes, with a new process id for this bucket.
     pub fn new(env: &Env) -> Notes {
-        // Processes that draw the same random numbers start at different instants.
+        // Two processes with the same seed draw the same number, so the time of their start tells them apart.
         let drawn = env.random() ^ hash(&env.wall().as_nanosecond());
         Notes {
-            drains: FullScanPolicy::default(),
+            full_scans: FullScanPolicy::default(),
             mirrors: Mirrors::default(),
             unfinished: Box::default(),
-            paged: PagedClasses::default(),
-            swept: AtomicU64::new(0),
+            paged_classes: PagedClasses::default(),
+            swept_through: AtomicU64::new(0),
             lineage: Box::default(),
             sealing: OnceLock::new(),
             distance: Distance::default(),
@@ -122,12 +136,12 @@ impl Notes {
     }
 
     /// Records that the store has gone back to an older copy this many times.
-    pub(super) fn at_restart(&self, restarts: u64) {
+    pub(super) fn set_restarts(&self, restarts: u64) {
         if self.restarts.swap(restarts, Ordering::AcqRel) != restarts {
             self.newest.store(0, Ordering::Release);
-            self.swept.store(0, Ordering::Relaxed);
+            self.swept_through.store(0, Ordering::Relaxed);
             self.revisions.lock().clear();
-            self.ages.lock().1 = 0;
+            self.ages.lock().last_seq = 0;
         }
     }
 
@@ -141,40 +155,36 @@ impl Notes {
         self.lineage.lock().created
     }
 
-    /// Whether a write has shown that acknowledged records are gone. A later [`standing`](super::Bucket::standing) ends that,
-    /// if it finds a new bucket, or another leader with the earlier sequence.
+    /// Whether a write has shown that acknowledged records are gone. This is false again once a
+    /// [`standing`](super::Bucket::standing) finds a new bucket, or another leader that has reached the earlier sequence.
     pub fn has_lost_records(&self) -> bool {
         self.lineage.lock().loss.is_some()
     }
 
     /// Records how many records the bucket has.
-    pub(crate) fn counted(&self, records: u64) {
+    pub(crate) fn set_records(&self, records: u64) {
         self.records.store(records, Ordering::Relaxed);
     }
 
     /// Records what a description of the stream says about bound seats. A lower age without a later write may be stale.
     pub(crate) fn set_ages(&self, ages: Option<Ages>, last_seq: u64) {
         let mut known = self.ages.lock();
-        let age = |ages: Option<Ages>| ages.map(|ages| ages.seat_ttl);
-        if age(ages) > age(known.0) || ages != known.0 && last_seq > known.1 {
-            *known = (ages, last_seq);
+        let seat_ttl = |ages: Option<Ages>| ages.map(|ages| ages.seat_ttl);
+        let is_raised = seat_ttl(ages) > seat_ttl(known.ages);
+        let is_later_change = ages != known.ages && last_seq > known.last_seq;
+        if is_raised || is_later_change {
+            *known = SeenAges { ages, last_seq };
         }
     }
 
     /// The two durations of a bucket whose seats are bound, at the last look.
     pub(crate) fn ages(&self) -> Option<Ages> {
-        self.ages.lock().0
+        self.ages.lock().ages
     }
 
     /// How many records the bucket had at the last look.
     pub(super) fn records(&self) -> u64 {
         self.records.load(Ordering::Relaxed)
-    }
-
-    /// Records a listing without the mirror: `filter` selected `keys` keys, removal markers included, in the time `took`.
-    pub(super) fn listed(&self, filter: &Filter, keys: u64, stream: StreamState, took: Duration) {
-        self.drains.learn(filter, keys, stream.records, took);
-        self.mirrors.learn(filter, keys, stream);
     }
 
     /// Frees the mirror, unless another filter uses it. No listing of `filter` will read it soon.
@@ -187,13 +197,14 @@ impl Notes {
         self.newest.fetch_max(revision, Ordering::AcqRel);
         let at = at.since(self.opened);
         let mut revisions = self.revisions.lock();
-        if revisions.len() >= NOTED_MAX {
-            revisions.retain(|_, noted| noted.age(at) < NOTED_FOR);
-            if revisions.len() >= NOTED_MAX {
+        if revisions.len() >= NOTED_KEYS_MAX {
+            revisions.retain(|_, noted| noted.age(at) < NOTE_LIFETIME);
+            if revisions.len() >= NOTED_KEYS_MAX {
                 revisions.clear();
             }
         }
-        let new = Noted { revision, seconds: at.as_secs() as u32, millis: at.subsec_millis() as u16, erased: false };
+        let new =
+            SeenRevision { revision, seconds: at.as_secs() as u32, millis: at.subsec_millis() as u16, erased: false };
         let noted = revisions.entry(hash(key)).or_insert(new);
         if noted.revision <= revision {
             *noted = new;
@@ -223,42 +234,42 @@ impl Notes {
         }
     }
 
-    fn noted(&self, key: &Key) -> Option<Noted> {
+    fn noted(&self, key: &Key) -> Option<SeenRevision> {
         self.revisions.lock().get(&hash(key)).copied()
     }
 
     /// Begins a conditional write.
-    pub(super) fn begin(&self) -> UnderWay<'_> {
+    pub(super) fn begin_attempt(&self) -> PendingAttempt<'_> {
         let mut attempts = self.attempts.lock();
         attempts.last += 1;
         let number = attempts.last;
-        attempts.under_way.push(number);
-        UnderWay { notes: self, id: AttemptId { writer: self.writer, number } }
+        attempts.pending.push(number);
+        PendingAttempt { notes: self, id: AttemptId { writer: self.writer, number } }
     }
 
     /// Whether this process made the attempt and has its result.
     pub(super) fn is_settled(&self, attempt: AttemptId) -> bool {
-        attempt.writer == self.writer && !self.attempts.lock().under_way.contains(&attempt.number)
+        attempt.writer == self.writer && !self.attempts.lock().pending.contains(&attempt.number)
     }
 }
 
-/// A conditional write without a result yet.
-pub(super) struct UnderWay<'a> {
+/// A conditional write without a result yet. Dropping it marks the attempt as settled.
+pub(super) struct PendingAttempt<'a> {
     notes: &'a Notes,
     pub(super) id: AttemptId,
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for PendingAttempt<'_> {
     fn drop(&mut self) {
         let mut attempts = self.notes.attempts.lock();
-        if let Some(at) = attempts.under_way.iter().position(|number| *number == self.id.number) {
-            attempts.under_way.swap_remove(at);
+        if let Some(at) = attempts.pending.iter().position(|number| *number == self.id.number) {
+            attempts.pending.swap_remove(at);
         }
     }
 }
 
 fn hash(of: &impl std::hash::Hash) -> u64 {
-    Hasher::default().hash_one(of)
+    KeyHasher::default().hash_one(of)
 }
 
 #[cfg(test)]
@@ -267,7 +278,8 @@ mod tests {
 
     #[test]
     fn lower_age_counts_only_after_a_later_write() {
-        let (notes, raised) = (Notes::new(&Env::seeded(1)), Ages::new(NOTED_FOR, NOTED_FOR * 4));
+        let notes = Notes::new(&Env::seeded(1));
+        let raised = Ages::new(NOTE_LIFETIME, NOTE_LIFETIME * 4);
         for (ages, last_seq, known) in [(raised, 7, raised), (None, 7, raised), (raised, 9, raised), (None, 9, None)] {
             notes.set_ages(ages, last_seq);
             assert_eq!(notes.ages(), known);
@@ -277,7 +289,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn newest_revision_of_a_key_is_noted() {
         let env = Env::seeded(1);
-        let (notes, keys) = (Notes::new(&env), ["a", "b"].map(|key| Key::parse(key).unwrap()));
+        let notes = Notes::new(&env);
+        let keys = ["a", "b"].map(|key| Key::parse(key).unwrap());
         let [a, b] = &keys;
         assert_eq!(notes.revision(a), 0);
         env.sleep(Duration::from_millis(86_400_999)).await;
@@ -307,19 +320,20 @@ mod tests {
             }
         };
         let noted = |n: usize| notes.revision(&Key::parse(&format!("k{n}")).unwrap()) == n as u64 + 1;
-        see(0..NOTED_MAX / 2);
-        assert!((0..NOTED_MAX / 2).all(noted));
-        env.sleep(NOTED_FOR).await;
-        see(NOTED_MAX / 2..NOTED_MAX + 1);
-        assert!((NOTED_MAX / 2..NOTED_MAX + 1).all(noted) && !noted(0));
+        see(0..NOTED_KEYS_MAX / 2);
+        assert!((0..NOTED_KEYS_MAX / 2).all(noted));
+        env.sleep(NOTE_LIFETIME).await;
+        see(NOTED_KEYS_MAX / 2..NOTED_KEYS_MAX + 1);
+        assert!((NOTED_KEYS_MAX / 2..NOTED_KEYS_MAX + 1).all(noted) && !noted(0));
     }
 
     #[tokio::test(start_paused = true)]
     async fn notes_below_the_limit_stay_at_any_age() {
         let env = Env::seeded(1);
-        let (notes, key) = (Notes::new(&env), |nth: usize| Key::parse(&format!("k{nth}")).unwrap());
-        for nth in 0..NOTED_MAX {
-            notes.saw(&key(nth), 1, env.now() + NOTED_FOR * nth as u32);
+        let notes = Notes::new(&env);
+        let key = |nth: usize| Key::parse(&format!("k{nth}")).unwrap();
+        for nth in 0..NOTED_KEYS_MAX {
+            notes.saw(&key(nth), 1, env.now() + NOTE_LIFETIME * nth as u32);
         }
         assert_eq!(notes.revision(&key(0)), 1);
     }
@@ -327,8 +341,10 @@ mod tests {
     #[test]
     fn attempt_is_settled_once_it_is_over_and_never_another_process() {
         let env = Env::seeded(1);
-        let (notes, other) = (Notes::new(&env), Notes::new(&env));
-        let (first, second) = (notes.begin(), notes.begin());
+        let notes = Notes::new(&env);
+        let other = Notes::new(&env);
+        let first = notes.begin_attempt();
+        let second = notes.begin_attempt();
         assert_ne!(first.id, second.id);
         let id = first.id;
         assert!(!notes.is_settled(id));

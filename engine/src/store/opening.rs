@@ -1,8 +1,10 @@
 //! Opens a bucket: the requested settings, and the checks of an existing bucket.
 //!
-//! An existing bucket keeps its settings. Too few replicas are an error, because they show only when a disk is lost. So are
-//! settings that let the broker delete records that it acknowledged. A shorter age is raised if the slot's table says so.
-//! Other differences are logged. Tests: in this file, `tests/src/cases/opening.rs` and `engine/tests/engine/broker_node.rs`.
+//! An existing bucket keeps its settings. Too few replicas are an error, because the fault would show only when a disk is lost.
+//! So are settings that let the broker delete acknowledged records. A shorter age is raised if the slot's table says so.
+//! Other differences are logged.
+//!
+//! Uses the slot table of [`coordproto::slot`]. Tests: in this file, `tests/src/cases/opening.rs` and `engine/tests/engine/broker_node.rs`.
 
 use std::time::Duration;
 
@@ -66,12 +68,12 @@ impl BucketSpec {
         Ok(())
     }
 
-    /// Checks an existing bucket with `copies` replicas and this age. Returns the age to raise it to, if any.
+    /// Checks an existing bucket with this many `replicas` and this age. Returns the age to raise it to, if any.
     ///
     /// # Errors
     /// Fewer replicas than requested.
-    pub(super) fn check_existing(&self, copies: usize, age: Option<Duration>) -> Result<Option<Duration>, OpenError> {
-        let have = u8::try_from(copies).unwrap_or(u8::MAX);
+    pub(super) fn check_existing(&self, replicas: usize, age: Option<Duration>) -> Result<Option<Duration>, OpenError> {
+        let have = u8::try_from(replicas).unwrap_or(u8::MAX);
         if have < self.replicas {
             return Err(OpenError::Replicas { bucket: self.name.clone(), have, want: self.replicas });
         }
@@ -236,7 +238,8 @@ mod tests {
 
     #[test]
     fn what_stands_is_adopted_unless_it_is_short_of_copies() {
-        let (hour, day) = (Duration::from_secs(3600), Duration::from_secs(86_400));
+        let hour = Duration::from_secs(3600);
+        let day = Duration::from_secs(86_400);
         let spec = BucketSpec { name: "b".into(), age: Some(hour), raise_age: false, replicas: 3 };
         for copies in [3, 5, 1000] {
             for age in [None, Some(hour / 2), Some(day)] {

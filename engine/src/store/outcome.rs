@@ -1,4 +1,6 @@
 //! The results of conditional changes. A change that is not applied returns the current record.
+//!
+//! Tests: those of [`create`](super::create), [`replace`](super::replace) and [`remove`](super::remove).
 
 use bytes::Bytes;
 use coordproto::listing::Version;
@@ -57,7 +59,7 @@ impl Create {
 
 impl Change {
     /// The conflict with a key's current version.
-    pub(super) fn lost_to(version: Option<Version>) -> Change {
+    pub(super) fn conflict_with(version: Option<Version>) -> Change {
         Row::live(version).map_or(Change::Absent, Change::Conflict)
     }
 

@@ -1,10 +1,10 @@
 //! Removes records from a bucket without an age: exactly the revision that was read, or any current one.
 //!
-//! A purge is not a compare-and-set: a concurrent change can succeed too, as 121 of 400 did on three members. So a removal
-//! marker with an expected revision decides. It is purged two minutes later, so that listings need not read it. If a record is
-//! never overwritten, [`purge_revision`](super::replace::purge_revision) is enough.
+//! The broker can purge a record, but a purge is not a compare-and-set: a concurrent change of the same revision can succeed too.
+//! So a removal writes a marker over the revision that it read. It purges the marker two minutes later, so that listings need not
+//! read it. If a record is never overwritten, [`purge_revision`](super::replace::purge_revision) is enough.
 //!
-//! See `docs/internals/listings.md`. Tests: in this file.
+//! Uses [`modify`](super::modify). See "Removal markers" in `docs/internals/listings.md`. Tests: in this file.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use coordproto::listing::Version;
 use super::modify::{Begin, Step, change};
 use super::outcome::{Change, Row};
 use super::replace::replace;
-use super::settle::look;
+use super::settle::read_newest;
 use super::{Bucket, Expect, Put, Write, check_value, write_over};
 use crate::tasks;
 
@@ -26,12 +26,12 @@ use crate::tasks;
 /// # Errors
 /// Unknown, which says whether it may still be removed.
 pub async fn remove<B: Bucket>(bucket: &B, key: &Key, at: u64) -> Result<Change, Unknown> {
-    let told = |error| too_small(bucket, key, error);
-    let found = look(bucket, key, at, bucket.deadline()).await.map_err(|unknown| told(unknown.into()))?;
-    let stands = match found {
+    let to_unknown = |error| removal_error(bucket, key, error);
+    let found = read_newest(bucket, key, at, bucket.deadline()).await.map_err(|unknown| to_unknown(unknown.into()))?;
+    let current = match found {
         // The marker names the attempts before it, so that a writer in doubt finds its own.
         Some(last) if last.version.revision == at && last.version.value.is_some() => {
-            match write_over(bucket, key, Write::Removal, Some(&last)).await.map_err(told)? {
+            match write_over(bucket, key, Write::Removal, Some(&last)).await.map_err(to_unknown)? {
                 Ok(marker) => {
                     purge_later(bucket, key, marker);
                     return Ok(Change::Applied(marker));
@@ -41,11 +41,11 @@ pub async fn remove<B: Bucket>(bucket: &B, key: &Key, at: u64) -> Result<Change,
         }
         found => found,
     };
-    Ok(Change::lost_to(stands.map(|last| last.version)))
+    Ok(Change::conflict_with(current.map(|last| last.version)))
 }
 
 /// Removes the current value of `key`, and returns whether this call removed one. Of several concurrent calls, exactly one did.
-/// It always leaves a marker, so that no earlier write that is applied late brings a value back.
+/// It always leaves a marker, so that a delayed earlier write cannot bring a value back.
 ///
 /// # Errors
 /// Unknown, which says whether a value may still be removed; also after 16 conflicts.
@@ -61,16 +61,16 @@ pub async fn delete_current<B: Bucket>(bucket: &B, key: &Key) -> Result<bool, Un
 /// As [`delete_current`].
 pub async fn mark_current<B: Bucket>(bucket: &B, key: &Key) -> Result<(bool, u64), Unknown> {
     let mut decisions = 0;
-    let marked = change(bucket, key, Begin::Reading, None, |stands| {
+    let marked = change(bucket, key, Begin::Reading, None, |current| {
         decisions += 1;
-        Ok(match stands {
+        Ok(match current {
             // Another call has written this marker since, and it keeps out earlier writes just as well.
             Some(Version { value: None, .. }) if decisions > 1 => Step::Keep(false),
-            _ => Step::Put(Write::Removal, stands.is_some_and(|version| version.value.is_some())),
+            _ => Step::Put(Write::Removal, current.is_some_and(|version| version.value.is_some())),
         })
     });
-    let (deleted, left) = marked.await.map_err(|error| too_small(bucket, key, error))?;
-    Ok((deleted, left.revision()))
+    let (deleted, after) = marked.await.map_err(|error| removal_error(bucket, key, error))?;
+    Ok((deleted, after.revision()))
 }
 
 /// Removes the current value of `key` if it `matches`. Otherwise returns it as [`Change::Conflict`].
@@ -82,25 +82,26 @@ pub async fn delete_if<B: Bucket>(
     key: &Key,
     mut matches: impl FnMut(&Bytes) -> Result<bool, Cause>,
 ) -> Result<Change, Unknown> {
-    let deleted = change(bucket, key, Begin::Reading, None, |stands| {
-        let Some(row) = Row::live(stands.cloned()) else { return Ok(Step::Keep(Change::Absent)) };
+    let deleted = change(bucket, key, Begin::Reading, None, |current| {
+        let Some(row) = Row::live(current.cloned()) else { return Ok(Step::Keep(Change::Absent)) };
         let matches = matches(&row.record)?;
         Ok(if matches { Step::Put(Write::Removal, Change::Applied(0)) } else { Step::Keep(Change::Conflict(row)) })
     });
-    let (deleted, left) = deleted.await.map_err(|error| too_small(bucket, key, error))?;
+    let (deleted, after) = deleted.await.map_err(|error| removal_error(bucket, key, error))?;
     if !matches!(deleted, Change::Applied(_)) {
         return Ok(deleted);
     }
-    purge_later(bucket, key, left.revision());
-    Ok(Change::Applied(left.revision()))
+    purge_later(bucket, key, after.revision());
+    Ok(Change::Applied(after.revision()))
 }
 
-/// As [`remove`], in one request. The marker stays until the sweep. A concurrent writer in doubt can stay so.
+/// As [`remove`], in one request. The marker stays until the sweep. It names no earlier attempts, so a concurrent
+/// write in doubt may stay unknown.
 ///
 /// # Errors
 /// As [`remove`].
 pub async fn mark_removed<B: Bucket>(bucket: &B, key: &Key, at: u64) -> Result<Change, Unknown> {
-    replace(bucket, key, Write::Removal, at).await.map_err(|error| too_small(bucket, key, error))
+    replace(bucket, key, Write::Removal, at).await.map_err(|error| removal_error(bucket, key, error))
 }
 
 /// Sets a value over any current one, in two requests. It replaces the version that it read, so a late copy undoes no newer
@@ -112,7 +113,7 @@ pub async fn set<B: Bucket>(bucket: &B, key: &Key, value: Bytes) -> Result<u64, 
     let write = Write::Value(value);
     check_value(bucket, key, &write)?;
     let set = change(bucket, key, Begin::Reading, None, |_| Ok(Step::Put(write.clone(), ()))).await;
-    set.map(|((), left)| left.revision()).map_err(|error| error.during("set", about(bucket, key)))
+    set.map(|((), after)| after.revision()).map_err(|error| error.during("set", describe_key(bucket, key)))
 }
 
 /// Writes a value without a condition: the last write wins. Use it only for records with one writer, because a late copy undoes
@@ -124,19 +125,19 @@ pub async fn overwrite<B: Bucket>(bucket: &B, key: &Key, value: Bytes) -> Result
     match bucket.put(key, Write::Value(value), Expect::Any).await {
         Ok(Put::Stored(revision)) => Ok(revision),
         Ok(Put::Conflict(_)) => unreachable!("it has no condition"),
-        Err(error) => Err(error.during("overwrite", about(bucket, key))),
+        Err(error) => Err(error.during("overwrite", describe_key(bucket, key))),
     }
 }
 
 /// How long a marker stays. It shows a writer in doubt the result of its write, and keeps a late copy from being stored.
-const MARKER_STANDS: Duration = Duration::from_secs(120);
+const MARKER_LIFETIME: Duration = Duration::from_secs(120);
 
 /// Purges a removal marker later, so that listings stay short. If this process ends first, the marker sweep does it.
 fn purge_later<B: Bucket>(bucket: &B, key: &Key, marker: u64) {
     let bucket = bucket.clone();
     let key = key.clone();
     tasks::detach(async move {
-        bucket.env().sleep(MARKER_STANDS).await;
+        bucket.env().sleep(MARKER_LIFETIME).await;
         match bucket.purge(&key, marker).await {
             Ok(_) => bucket.notes().erased(&key),
             Err(unknown) => tracing::debug!(bucket = bucket.name(), %key, %unknown, "marker_left_to_the_sweep"),
@@ -144,16 +145,16 @@ fn purge_later<B: Bucket>(bucket: &B, key: &Key, marker: u64) {
     });
 }
 
-fn about<B: Bucket>(bucket: &B, key: &Key) -> String {
+fn describe_key<B: Bucket>(bucket: &B, key: &Key) -> String {
     format!("{} {key}", bucket.name())
 }
 
 /// The error of a removal. A broker whose limit is too low even for a marker makes it unknown.
-fn too_small<B: Bucket>(bucket: &B, key: &Key, error: Error) -> Unknown {
+fn removal_error<B: Bucket>(bucket: &B, key: &Key, error: Error) -> Unknown {
     match error {
-        Error::Unknown(unknown) => unknown.during("remove", about(bucket, key)),
+        Error::Unknown(unknown) => unknown.during("remove", describe_key(bucket, key)),
         Error::BadArgument(error) => {
-            Unknown::settled("remove", about(bucket, key), Cause::TooLarge(error.to_string().into()))
+            Unknown::settled("remove", describe_key(bucket, key), Cause::TooLarge(error.to_string().into()))
         }
     }
 }
@@ -170,7 +171,8 @@ mod tests {
     use crate::env::Env;
 
     async fn buckets(verb: Verb, fault: Fault) -> (MemoryBucket, Faulty<MemoryBucket>, Key) {
-        let (env, key) = (Env::seeded(1), Key::parse("a").unwrap());
+        let env = Env::seeded(1);
+        let key = Key::parse("a").unwrap();
         let store = Memory::new(env.clone());
         let choose = move |call: &super::super::faulty::Call<'_>| if call.verb == verb { fault } else { Fault::None };
         let faults = Faulty::new(store.clone(), env, choose);
@@ -196,7 +198,7 @@ mod tests {
         assert_eq!(remove(&b, &key, second).await.unwrap(), Change::Absent);
         overwrite(&b, &key, "3".into()).await.unwrap();
         assert!(delete_current(&b, &key).await.unwrap());
-        b.env().sleep(MARKER_STANDS * 2).await;
+        b.env().sleep(MARKER_LIFETIME * 2).await;
         assert_eq!(b.get(&key).await.unwrap(), None);
     }
 

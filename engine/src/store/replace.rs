@@ -1,4 +1,6 @@
-//! Replaces exactly the revision that was read, with another value or a removal marker. Tests: in this file.
+//! Replaces exactly the revision that was read, with another value or a removal marker.
+//!
+//! Uses `settle.rs`. Tests: in this file.
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
@@ -22,7 +24,7 @@ pub async fn replace<B: Bucket>(bucket: &B, key: &Key, write: Write, at: u64) ->
     let put = replaced.await.map_err(|error: Error| error.during("replace", format!("{} {key}", bucket.name())))?;
     Ok(match put {
         Put::Stored(revision) => Change::Applied(revision),
-        Put::Conflict(version) => Change::lost_to(version),
+        Put::Conflict(version) => Change::conflict_with(version),
     })
 }
 
@@ -35,12 +37,12 @@ pub async fn replace<B: Bucket>(bucket: &B, key: &Key, write: Write, at: u64) ->
 /// # Errors
 /// Unknown.
 pub async fn purge_revision<B: Bucket>(bucket: &B, key: &Key, at: u64) -> Result<bool, Unknown> {
-    let gone = bucket.purge(key, at).await;
-    let gone = gone.map_err(|unknown| unknown.during("remove", format!("{} {key}", bucket.name())))? > 0;
-    if gone {
+    let purged = bucket.purge(key, at).await;
+    let is_removed = purged.map_err(|unknown| unknown.during("remove", format!("{} {key}", bucket.name())))? > 0;
+    if is_removed {
         bucket.notes().erased(key);
     }
-    Ok(gone)
+    Ok(is_removed)
 }
 
 #[cfg(test)]

@@ -1,10 +1,13 @@
-//! Settles a conditional write: stored, a conflict, or unknown.
+//! Settles a conditional write: finds out whether it was stored, met a conflict, or stays unknown.
 //!
-//! A refusal proves a conflict only if it names a later revision. Any other refusal may come from a deposed leader, while the
-//! new leader stores the write. So the record is read again until it shows the result, or the deadline passes. While the old
-//! revision remains, the write is sent again. All copies have one attempt id, and at most one can be stored.
+//! A deposed leader can refuse a write that the new leader stores. A writer that took the refusal for a conflict would apply its
+//! change twice. One read afterwards does not settle the write either, because the write can arrive after the read.
 //!
-//! Uses [`coordproto::attempt`]. See `docs/internals/architecture.md`. Tests: in this file.
+//! So every copy of the write carries the same attempt id, and each version of a record names the attempts before it. After a
+//! refusal, the writer reads the record until it finds its own attempt, or another write in its place. While the old revision
+//! remains, it sends the write again. All copies expect that revision, so at most one is stored.
+//!
+//! Uses [`coordproto::attempt`]. See "Writes in doubt" in `docs/internals/architecture.md`. Tests: in this file.
 
 use std::time::Duration;
 
@@ -13,129 +16,152 @@ use coordproto::api::Refusal;
 use coordproto::attempt::{self, AttemptId, Fate, Trail};
 use coordproto::key::{Filter, Key};
 
-use super::notes::UnderWay;
 use super::{Bucket, Condition, Expect, Last, Put, Sent, Write};
 use crate::backoff::Backoff;
 use crate::election;
 use crate::env::{Env, Instant};
 
-/// How many lost replies a followed write survives before its deadline.
-const LOST_MAX: u32 = 16;
+/// After this many lost replies, a write gives up before its deadline, unless it is waiting for an election.
+const LOST_REPLIES_MAX: u32 = 16;
 
-/// How long a copy of a followed write waits for its reply.
-const COPY_WITHIN: Duration = Duration::from_millis(500);
+/// How long a write that [resends lost copies](ConditionalWrite::resends_lost) waits for each reply.
+const RESEND_AFTER: Duration = Duration::from_millis(500);
 
 /// The same for a write that only waits for a new leader. A busy leader replies in this time, and so gets no second copy.
-const ELECTION_COPY_WITHIN: Duration = Duration::from_secs(5);
+const ELECTION_RESEND_AFTER: Duration = Duration::from_secs(5);
 
-/// How many leaders may report a record gone that another member has.
-const LEADERS_ASKED: u32 = 3;
+/// How often a read asks the leader again for a record that only other replicas have.
+const LEADER_REREADS_MAX: u32 = 3;
 
-/// How a stored conditional write is recognised.
+/// How a writer recognises its own write in the record.
 #[derive(Clone, Copy)]
-pub(super) enum Known<'a> {
-    /// By its content, which the caller compares. The version found may be this very write.
+pub(super) enum RecognisedBy<'a> {
+    /// By its content, which the caller compares. The version of a conflict may be this very write.
     Content,
-    /// By its attempt id. Only the number of the replaced revision is known.
-    Revision,
-    /// By its attempt id. This is the replaced version.
-    Version(Option<&'a Last>),
+    /// By its attempt id. The writer has not read the version that it replaces, so it cannot pass on earlier attempts.
+    Attempt,
+    /// By its attempt id. The write also passes on the attempts that the replaced version names.
+    AttemptOver(Option<&'a Last>),
 }
 
 /// The result of a conditional write.
-pub(super) enum Outcome {
-    /// Stored, under this revision, by this attempt.
-    Stored(u64, AttemptId),
-    /// Not stored: the key has this version instead.
+pub(super) enum WriteOutcome {
+    Stored {
+        revision: u64,
+        attempt: AttemptId,
+    },
+    /// The write is not stored, and never will be.
     Conflict {
+        /// The key's current version.
         found: Option<Last>,
-        /// Whether the leader compared revisions. It does not while another write is in process.
+        /// Whether the leader compared revisions. While another write is in process, it refuses without comparing.
         compared: bool,
     },
 }
 
-/// One conditional write.
-pub(super) struct Conditional<'a, B> {
+impl WriteOutcome {
+    fn into_put(self) -> Put {
+        match self {
+            WriteOutcome::Stored { revision, .. } => Put::Stored(revision),
+            WriteOutcome::Conflict { found, .. } => Put::Conflict(found.map(|last| last.version)),
+        }
+    }
+}
+
+/// One conditional write, of which several copies may be sent.
+pub(super) struct ConditionalWrite<'a, B> {
     pub(super) bucket: &'a B,
     pub(super) key: &'a Key,
     pub(super) write: Write,
     /// The revision that it replaces, 0 for none.
     pub(super) over: u64,
-    pub(super) known: Known<'a>,
-    /// How many conflicts its caller has already had.
-    pub(super) losses: u32,
+    pub(super) recognised_by: RecognisedBy<'a>,
+    /// How many conflicts its caller has already had. The back-off continues from there.
+    pub(super) earlier_conflicts: u32,
     /// The deadline of the write.
     pub(super) by: Instant,
-    /// Whether to continue after a lost reply. Otherwise the write is unknown at once.
-    pub(super) follow: bool,
+    /// Whether to continue after a lost reply. Otherwise the write is unknown at once, unless it waits for an election.
+    pub(super) resends_lost: bool,
 }
 
-impl<B: Bucket> Conditional<'_, B> {
-    /// Writes, and returns the settled result.
+impl<'a, B: Bucket> ConditionalWrite<'a, B> {
+    /// A caller's first write, with the default deadline.
+    fn new(bucket: &'a B, key: &'a Key, write: Write, over: u64, recognised_by: RecognisedBy<'a>) -> Self {
+        let by = bucket.deadline();
+        ConditionalWrite { bucket, key, write, over, recognised_by, earlier_conflicts: 0, by, resends_lost: false }
+    }
+
+    /// Writes, and returns the settled result. The outer loop sends a copy, and the inner one reads the record after it.
     ///
     /// # Errors
     /// A value too large, or unknown.
-    pub(super) async fn settle(self) -> Result<Outcome, Error> {
-        let Conditional { bucket, key, over, by, follow, .. } = self;
+    pub(super) async fn settle(self) -> Result<WriteOutcome, Error> {
+        let ConditionalWrite { bucket, key, over, by, resends_lost, .. } = self;
         let env = bucket.env();
-        let under_way = bucket.notes().begin();
-        let before = bucket.notes().newest();
-        let others = match self.known {
-            Known::Version(Some(last)) => last.trail.others(),
+        let attempt = bucket.notes().begin_attempt();
+        // If this write is stored, it gets a later revision than this one.
+        let newest_before = bucket.notes().newest();
+        let rivals = match self.recognised_by {
+            RecognisedBy::AttemptOver(Some(last)) => last.trail.others(),
             _ => 0,
         };
-        // The first reason why a sent copy may be stored.
+        // The first reason why a copy may be stored although no reply said so.
         let mut doubt = None::<Cause>;
-        let mut lost = 0;
+        let mut lost_replies = 0;
         let mut compared = false;
-        let mut newer = over;
-        let mut waits = self.losses;
-        // How many copies may be stored without a reply that says so.
-        let mut copies = 0;
+        // The key's latest revision, as far as refusals have named it.
+        let mut known_revision = over;
+        let mut waits = self.earlier_conflicts;
+        // How many copies were refused or got no reply.
+        let mut unconfirmed_copies = 0;
         let unknown = |doubt: Option<Cause>, cause: Cause| match doubt {
             Some(doubt) => Unknown::in_flight("write", key.as_str(), doubt),
             None => Unknown::settled("write", key.as_str(), cause),
         };
         loop {
-            let condition = Condition { over, attempt: self.label(&under_way) };
-            // The other copies of a followed write are soon sent, so none has to wait for a leader that has ended.
-            let is_patient = election::until().is_some_and(|until| env.now() + ELECTION_COPY_WITHIN < until);
-            let reply_by = match (follow, is_patient) {
-                (true, _) => by.min(env.now() + bucket.notes().distance.allow(COPY_WITHIN, 2)),
-                (false, true) => by.min(env.now() + ELECTION_COPY_WITHIN),
-                (false, false) => by,
+            let condition = Condition { over, attempt: self.header(attempt.id) };
+            let awaits_election = election::until().is_some_and(|until| env.now() + ELECTION_RESEND_AFTER < until);
+            // A leader that has stopped never replies, so a copy that can be sent again does not wait until the deadline.
+            let reply_by = if resends_lost {
+                by.min(env.now() + bucket.notes().distance.allow(RESEND_AFTER, 2))
+            } else if awaits_election {
+                by.min(env.now() + ELECTION_RESEND_AFTER)
+            } else {
+                by
             };
-            let goes_on = |unknown: &Unknown| follow || election::goes_on(env, unknown);
+            let may_continue = |unknown: &Unknown| resends_lost || election::goes_on(env, unknown);
             match bucket.send(key, self.write.clone(), Some(condition), reply_by).await {
                 Ok(Sent::Stored(revision)) => {
                     bucket.notes().saw(key, revision, env.now());
-                    return Ok(Outcome::Stored(revision, under_way.id));
+                    return Ok(WriteOutcome::Stored { revision, attempt: attempt.id });
                 }
                 Ok(Sent::Refused(Refusal::Newer(revision))) => {
-                    newer = newer.max(revision);
+                    known_revision = known_revision.max(revision);
                     compared = true;
-                    copies += 1;
-                    if revision > before {
+                    unconfirmed_copies += 1;
+                    if revision > newest_before {
                         // This can be the write's own revision, if the leader received two copies.
                         doubt = doubt.or(Some(Cause::Refused));
                     }
                 }
                 Ok(Sent::Refused(Refusal::Doubtful)) => {
                     doubt = doubt.or(Some(Cause::Refused));
-                    copies = copies + 1;
+                    unconfirmed_copies += 1;
                 }
                 Err(Error::Unknown(unknown))
-                    if goes_on(&unknown) && unknown.landing == Landing::InFlight && (lost < LOST_MAX || is_patient) =>
+                    if may_continue(&unknown)
+                        && unknown.landing == Landing::InFlight
+                        && (lost_replies < LOST_REPLIES_MAX || awaits_election) =>
                 {
                     doubt = doubt.or(Some(unknown.cause));
-                    lost = lost + 1;
-                    copies = copies + 1;
+                    lost_replies += 1;
+                    unconfirmed_copies += 1;
                 }
                 // No leader or no connection yet: this copy reached no member.
                 Err(Error::Unknown(unknown))
-                    if goes_on(&unknown) && unknown.landing == Landing::Settled && env.now() < by =>
+                    if may_continue(&unknown) && unknown.landing == Landing::Settled && env.now() < by =>
                 {
-                    back_off(env, waits, others).await;
+                    back_off(env, waits, rivals).await;
                     waits += 1;
                     continue;
                 }
@@ -146,89 +172,91 @@ impl<B: Bucket> Conditional<'_, B> {
                 Err(error) => return Err(error),
             }
             loop {
-                // A later revision can be read at once. A write in process is not readable on any member yet.
+                // A revision that a refusal named can be read at once. A write in process is not readable on any member yet.
                 if !compared || waits > 0 {
-                    back_off(env, waits, others).await;
+                    back_off(env, waits, rivals).await;
                     if env.now() >= by {
                         return Err(unknown(doubt, Cause::Timeout).into());
                     }
                 }
                 waits += 1;
-                let found = match look(bucket, key, newer, by).await {
+                let found = match read_newest(bucket, key, known_revision, by).await {
                     Ok(found) => found,
-                    Err(_) if follow && env.now() < by => continue,
+                    Err(_) if resends_lost && env.now() < by => continue,
                     Err(unknown) => {
                         let landing = if doubt.is_some() { Landing::InFlight } else { Landing::Settled };
                         return Err(unknown.after(landing).into());
                     }
                 };
-                let fate = match &found {
-                    // A write that creates a record may still be stored while the key is empty.
-                    None if over == 0 => Fate::Open,
-                    None => Fate::Refused,
-                    Some(last) => match self.fate(last, &under_way) {
-                        // The write would have a later revision than those before it, and this version names all of them.
-                        Fate::Unclear if last.trail.complete_from(last.version.revision) <= before => Fate::Refused,
-                        fate => fate,
-                    },
-                };
-                // The store went back to an older copy without the replaced revision, and this version is current.
-                let fate = if fate == Fate::Stale && bucket.may_be_lost(over) { Fate::Refused } else { fate };
-                match fate {
+                match self.fate(found.as_ref(), attempt.id, newest_before) {
                     Fate::Open => break,
                     Fate::Stale => {}
-                    Fate::Stored(revision) => return Ok(Outcome::Stored(revision, under_way.id)),
-                    Fate::Refused => return Ok(Outcome::Conflict { found, compared }),
+                    Fate::Stored(revision) => return Ok(WriteOutcome::Stored { revision, attempt: attempt.id }),
+                    Fate::Refused => return Ok(WriteOutcome::Conflict { found, compared }),
                     // The leader refused the only copy because of a version that is known to be another writer's.
                     Fate::Unclear
-                        if compared && copies == 1 && found.as_ref().is_some_and(|last| knows(last, newer)) =>
+                        if compared
+                            && unconfirmed_copies == 1
+                            && found.as_ref().is_some_and(|last| names_writer_of(last, known_revision)) =>
                     {
-                        return Ok(Outcome::Conflict { found, compared });
+                        return Ok(WriteOutcome::Conflict { found, compared });
                     }
-                    // Only replicas have this version, and they do not name its writer. The next leader does.
-                    Fate::Unclear if found.as_ref().is_some_and(|last| !knows(last, last.version.revision)) => {}
+                    // This version came from a replica, whose reply does not name the writer. The next leader's will.
+                    Fate::Unclear
+                        if found.as_ref().is_some_and(|last| !names_writer_of(last, last.version.revision)) => {}
                     Fate::Unclear => return Err(unknown(doubt, Cause::Refused).into()),
                 }
             }
         }
     }
 
-    fn label(&self, under_way: &UnderWay<'_>) -> Option<String> {
-        match self.known {
-            Known::Content => None,
-            Known::Revision => Some(under_way.id.to_string()),
-            Known::Version(read) => Some(label(self.bucket, read, under_way.id)),
+    /// The write's header `Attempt`, if it has one.
+    fn header(&self, attempt: AttemptId) -> Option<String> {
+        match self.recognised_by {
+            RecognisedBy::Content => None,
+            RecognisedBy::Attempt => Some(attempt.to_string()),
+            RecognisedBy::AttemptOver(replaced) => Some(attempt_header(self.bucket, replaced, attempt)),
         }
     }
 
-    fn fate(&self, last: &Last, under_way: &UnderWay<'_>) -> Fate {
+    /// What the key's current version says about this write. The bucket had reached `newest_before` before the write began.
+    fn fate(&self, found: Option<&Last>, attempt: AttemptId, newest_before: u64) -> Fate {
+        let Some(last) = found else {
+            // A write that creates a record may still be stored while the key is empty.
+            return if self.over == 0 { Fate::Open } else { Fate::Refused };
+        };
         let revision = last.version.revision;
-        match self.known {
-            Known::Content if revision > self.over => Fate::Refused,
-            _ => last.trail.fate(revision, under_way.id, self.over),
+        if matches!(self.recognised_by, RecognisedBy::Content) && revision > self.over {
+            return Fate::Refused;
+        }
+        match last.trail.fate(revision, attempt, self.over) {
+            // This version names every attempt since before the write began, and the write is not among them.
+            Fate::Unclear if last.trail.complete_from(revision) <= newest_before => Fate::Refused,
+            // The store went back to an older copy without the expected revision, so this older version is current.
+            Fate::Stale if self.bucket.may_be_lost(self.over) => Fate::Refused,
+            fate => fate,
         }
     }
 }
 
-/// Whether this version tells who wrote an earlier revision, or itself.
-fn knows(last: &Last, earlier: u64) -> bool {
-    last.trail.complete_from(last.version.revision) < earlier
+/// Whether this version names the attempt that wrote `revision`, which is its own or an earlier one.
+fn names_writer_of(last: &Last, revision: u64) -> bool {
+    last.trail.complete_from(last.version.revision) < revision
 }
 
-/// What a write by `attempt` over the version `read` says about earlier writes.
-pub(super) fn label<B: Bucket>(bucket: &B, read: Option<&Last>, attempt: AttemptId) -> String {
-    let settled = |earlier| bucket.notes().is_settled(earlier);
-    match read {
-        Some(last) => last.trail.extended(last.version.revision, attempt, settled),
+/// The header `Attempt` of a write over the version `replaced`: its own id, and the earlier attempts that may be unsettled.
+pub(super) fn attempt_header<B: Bucket>(bucket: &B, replaced: Option<&Last>, attempt: AttemptId) -> String {
+    let is_settled = |earlier| bucket.notes().is_settled(earlier);
+    match replaced {
+        Some(last) => last.trail.extended(last.version.revision, attempt, is_settled),
         None => attempt::first(attempt),
     }
 }
 
-/// A write that its caller recognises by its content.
+/// Implements [`Bucket::put`]. The write has no attempt id, so its caller recognises it by its content.
 pub(super) async fn put<B: Bucket>(bucket: &B, key: &Key, write: Write, expect: Expect) -> Result<Put, Error> {
-    let by = bucket.deadline();
     match expect {
-        Expect::Any => match bucket.send(key, write, None, by).await? {
+        Expect::Any => match bucket.send(key, write, None, bucket.deadline()).await? {
             Sent::Stored(revision) => {
                 bucket.notes().saw(key, revision, bucket.env().now());
                 Ok(Put::Stored(revision))
@@ -239,24 +267,16 @@ pub(super) async fn put<B: Bucket>(bucket: &B, key: &Key, write: Write, expect: 
             }
         },
         Expect::At(over) => {
-            let write = Conditional { bucket, key, write, over, known: Known::Content, losses: 0, by, follow: false };
-            Ok(match write.settle().await? {
-                Outcome::Stored(revision, _) => Put::Stored(revision),
-                Outcome::Conflict { found, .. } => Put::Conflict(found.map(|last| last.version)),
-            })
+            let write = ConditionalWrite::new(bucket, key, write, over, RecognisedBy::Content);
+            Ok(write.settle().await?.into_put())
         }
     }
 }
 
 /// A write with an attempt id, over a revision of which only the number is known; 0 for none.
 pub(crate) async fn write_once<B: Bucket>(bucket: &B, key: &Key, write: Write, over: u64) -> Result<Put, Error> {
-    let known = Known::Revision;
-    let by = bucket.deadline();
-    let write = Conditional { bucket, key, write, over, known, losses: 0, by, follow: false };
-    Ok(match write.settle().await? {
-        Outcome::Stored(revision, _) => Put::Stored(revision),
-        Outcome::Conflict { found, .. } => Put::Conflict(found.map(|last| last.version)),
-    })
+    let write = ConditionalWrite::new(bucket, key, write, over, RecognisedBy::Attempt);
+    Ok(write.settle().await?.into_put())
 }
 
 /// A write with an attempt id, over the version that was read; `None` to create. Returns its revision, or the version found
@@ -268,24 +288,31 @@ pub(crate) async fn write_over<B: Bucket>(
     read: Option<&Last>,
 ) -> Result<Result<u64, Option<Last>>, Error> {
     let over = read.map_or(0, |last| last.version.revision);
-    let by = bucket.deadline();
-    let write = Conditional { bucket, key, write, over, known: Known::Version(read), losses: 0, by, follow: false };
+    let write = ConditionalWrite::new(bucket, key, write, over, RecognisedBy::AttemptOver(read));
     Ok(match write.settle().await? {
-        Outcome::Stored(revision, _) => Ok(revision),
-        Outcome::Conflict { found, .. } => Err(found),
+        WriteOutcome::Stored { revision, .. } => Ok(revision),
+        WriteOutcome::Conflict { found, .. } => Err(found),
     })
 }
 
-/// The key's newest version from the leader, never older than `known`. It returns `None` only if the absence is proved.
-pub(super) async fn look<B: Bucket>(bucket: &B, key: &Key, known: u64, by: Instant) -> Result<Option<Last>, Unknown> {
+/// The key's newest version from the leader, or `None` if it has none.
+///
+/// A deposed leader still answers, with an old version or with none. So this reads again while the reply is older than revision
+/// `known`, or than one that this process has seen. If the key is known to have had a record, replicas must confirm its absence.
+pub(super) async fn read_newest<B: Bucket>(
+    bucket: &B,
+    key: &Key,
+    mut known: u64,
+    by: Instant,
+) -> Result<Option<Last>, Unknown> {
     let env = bucket.env();
     let notes = bucket.notes();
-    let mut known = known;
     let mut restarts = notes.restarts();
     for waits in 0.. {
-        let reached = if bucket.may_be_lost(known) { 0 } else { known }.max(notes.revision(key));
-        let last = bucket.last(key, reached, by).await;
-        // The store went back to an older copy, so the known revisions no longer apply.
+        let still_known = if bucket.may_be_lost(known) { 0 } else { known };
+        let at_least = still_known.max(notes.revision(key));
+        let last = bucket.last(key, at_least, by).await;
+        // If the store went back to an older copy meanwhile, `at_least` no longer applies, and may have caused the error.
         let went_back = bucket.notes().restarts() != std::mem::replace(&mut restarts, notes.restarts());
         if last.is_err() && went_back {
             continue;
@@ -295,32 +322,32 @@ pub(super) async fn look<B: Bucket>(bucket: &B, key: &Key, known: u64, by: Insta
             continue;
         }
         match last? {
-            Some(last) if last.version.revision >= reached => {
+            Some(last) if last.version.revision >= at_least => {
                 notes.saw(key, last.version.revision, env.now());
                 return Ok(Some(last));
             }
             Some(last) if env.now() >= by => {
-                let cause = Cause::Stale { answered: last.version.revision, known: reached };
+                let cause = Cause::Stale { answered: last.version.revision, known: at_least };
                 return Err(Unknown::settled("read", key.as_str(), cause));
             }
             Some(_) => {}
-            None if reached == 0 => return Ok(None),
-            None if notes.revision(key) >= reached && notes.may_be_gone(key, bucket.age(), env.now()) => {
+            None if at_least == 0 => return Ok(None),
+            None if notes.revision(key) >= at_least && notes.may_be_gone(key, bucket.age(), env.now()) => {
                 return Ok(None);
             }
             None => {
                 // A leader deposed before the record was written also reports no record.
-                let held = bucket.since(&Filter::only(key), std::slice::from_ref(key), reached, by).await;
-                if held.is_err() && bucket.notes().restarts() != restarts {
+                let on_replicas = bucket.since(&Filter::only(key), std::slice::from_ref(key), at_least, by).await;
+                if on_replicas.is_err() && bucket.notes().restarts() != restarts {
                     continue;
                 }
-                let held = held?;
-                let Some((_, version)) = held.into_iter().next() else {
+                let on_replicas = on_replicas?;
+                let Some((_, version)) = on_replicas.into_iter().next() else {
                     notes.erased(key);
                     return Ok(None);
                 };
-                // A leader's reply also names the writer. If no leader has the record, this version is enough.
-                if waits >= LEADERS_ASKED {
+                // Only a leader's reply names the writer, so ask again. If no leader has the record, do without the writer.
+                if waits >= LEADER_REREADS_MAX {
                     let trail = Trail::unknown(version.revision);
                     return Ok(Some(Last { version, trail }));
                 }
@@ -332,23 +359,27 @@ pub(super) async fn look<B: Bucket>(bucket: &B, key: &Key, known: u64, by: Insta
     unreachable!("it waits until there is an answer")
 }
 
-/// As [`look`], after a write that a quorum has acknowledged.
-pub(super) async fn look_by_quorum<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<Last>, Unknown> {
+/// As [`read_newest`], after a write that a quorum has acknowledged.
+pub(super) async fn read_newest_by_quorum<B: Bucket>(
+    bucket: &B,
+    key: &Key,
+    by: Instant,
+) -> Result<Option<Last>, Unknown> {
     let barrier = bucket.barrier(by).await?;
-    let held = bucket.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
-    match held.into_iter().find(|(found, _)| found == key) {
+    let on_replicas = bucket.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
+    match on_replicas.into_iter().find(|(found, _)| found == key) {
         // Only the leader's reply names the writer.
-        Some((_, version)) => look(bucket, key, version.revision, by).await,
+        Some((_, version)) => read_newest(bucket, key, version.revision, by).await,
         None => Ok(None),
     }
 }
 
-/// Waits before the next step of a contended write: 1 ms, doubling to 256 ms, with jitter. More `others` spread the wait
-/// further.
-pub(crate) async fn back_off(env: &Env, waits: u32, others: usize) {
-    let most = Backoff::new(Duration::from_millis(1), Duration::from_millis(256)).limit(waits);
-    let turns = Duration::from_millis(2 * others as u64).min(Duration::from_millis(500));
-    env.sleep(most / 2 + env.jitter(most.max(turns))).await;
+/// Waits before the next step of a contended write: 1 ms, doubling with `waits` to 256 ms, with jitter. Each of the `rivals`
+/// that write the same key widens the jitter, so that they do not collide again.
+pub(crate) async fn back_off(env: &Env, waits: u32, rivals: usize) {
+    let limit = Backoff::new(Duration::from_millis(1), Duration::from_millis(256)).limit(waits);
+    let time_for_rivals = Duration::from_millis(2 * rivals as u64).min(Duration::from_millis(500));
+    env.sleep(limit / 2 + env.jitter(limit.max(time_for_rivals))).await;
 }
 
 #[cfg(test)]
@@ -389,9 +420,9 @@ mod tests {
     }
 
     async fn add(b: &Scripted, on: &impl Bucket) -> u64 {
-        let sum = modify(on, &b.key, Begin::Reading, ("add", "k"), |stands| {
-            let stands = stands.map_or(0, |value| std::str::from_utf8(value).unwrap().parse::<u64>().unwrap());
-            Ok(Step::Put(Write::Value((stands + 1).to_string().into()), stands + 1))
+        let sum = modify(on, &b.key, Begin::Reading, ("add", "k"), |current| {
+            let current = current.map_or(0, |value| std::str::from_utf8(value).unwrap().parse::<u64>().unwrap());
+            Ok(Step::Put(Write::Value((current + 1).to_string().into()), current + 1))
         });
         sum.await.unwrap()
     }
@@ -423,8 +454,8 @@ mod tests {
             add(&b, &b.faulty).await;
             b.befalls(Verb::Put, [fault]);
             b.befalls(Verb::Read, [vec![Fault::None], vec![Fault::Before; 20]].concat());
-            let sum = modify(&b.faulty, &b.key, Begin::Reading, ("add", "k"), |stands| {
-                assert_eq!(stands.map(|value| &value[..]), Some(&b"1"[..]), "{fault:?}: it decides again");
+            let sum = modify(&b.faulty, &b.key, Begin::Reading, ("add", "k"), |current| {
+                assert_eq!(current.map(|value| &value[..]), Some(&b"1"[..]), "{fault:?}: it decides again");
                 Ok(Step::Put(value("2"), ()))
             });
             sum.await.unwrap();
@@ -442,7 +473,8 @@ mod tests {
 
         b.befalls(Verb::Put, vec![Fault::InProcess; 1000]);
         b.calls.lock().clear();
-        let (by, bare) = (b.raw.deadline(), b.faulty.put(&b.key, value("2"), Expect::At(first + 1)));
+        let by = b.raw.deadline();
+        let bare = b.faulty.put(&b.key, value("2"), Expect::At(first + 1));
         let refused = unknown(bare.await);
         assert_eq!((refused.cause, refused.landing), (Cause::Refused, Landing::InFlight));
         let sent = b.calls.lock().iter().filter(|verb| **verb == Verb::Put).count();

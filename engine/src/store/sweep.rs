@@ -3,7 +3,9 @@
 //! It purges each key only up to the marker's own revision, so a record created again meanwhile stays. A sweep may be
 //! incomplete, and the next one continues.
 //!
-//! Call it every quarter of an hour, from one node of the fleet. Tests: `tests/src/cases/sweeps.rs`.
+//! Call it every quarter of an hour, from one node of the fleet.
+//!
+//! Uses a scan without values, or the pages of a large bucket. Tests: `tests/src/cases/sweeps.rs`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -15,20 +17,21 @@ use coordproto::slot::{DUTY_TTL_MAX, Slot};
 use futures_util::stream::{self, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 
-use super::listing::{QUIET, end};
-use super::{Bucket, KeyScan, Values, large};
+use super::listing::key_scan::{self, SCAN_IDLE_TIMEOUT};
+use super::listing::large;
+use super::{Bucket, KeyScan, Values};
 use crate::env::Instant;
 
 /// How old a marker must be. This is the longest lease, so every node that read the record has stopped acting on it.
 pub const MARKER_RETENTION: Duration = DUTY_TTL_MAX;
 
 /// How long the sweep of one bucket may take, so that one that hangs does not delay the others.
-const SWEEP_WITHIN: Duration = Duration::from_secs(60);
+const SWEEP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Concurrent purges of one sweep. Each needs a quorum.
-const PURGES_AT_ONCE: usize = 16;
+const CONCURRENT_PURGES: usize = 16;
 
-/// A reading by sequence includes the values. It pays up to this mean size.
+/// Pages include the values, and a scan does not. So pages pay only up to this mean size of a record.
 const SMALL_RECORD_BYTES: u64 = 1024;
 
 /// The result of sweeping one bucket.
@@ -50,9 +53,9 @@ pub async fn coordination_markers<B: Bucket>(
     opened: &[(&Slot, B)],
     older_than: Duration,
 ) -> Vec<(String, Result<Swept, Unknown>)> {
-    let mut told = Vec::new();
+    let mut results = Vec::new();
     for (_, bucket) in opened.iter().filter(|(slot, _)| slot.is_swept()) {
-        let swept = sweep(bucket, older_than, bucket.env().now() + SWEEP_WITHIN).await;
+        let swept = sweep(bucket, older_than, bucket.env().now() + SWEEP_TIMEOUT).await;
         let name = bucket.name();
         match &swept {
             Ok(Swept { found, removed, failed, trouble: Some(unknown) }) => {
@@ -63,9 +66,9 @@ pub async fn coordination_markers<B: Bucket>(
             }
             Err(unknown) => tracing::warn!(bucket = name, %unknown, "coordination_markers_unswept"),
         }
-        told.push((name.to_owned(), swept));
+        results.push((name.to_owned(), swept));
     }
-    told
+    results
 }
 
 /// Purges the markers of `bucket` that are at least `older_than` old on the broker's clock. The sweep ends at `by`.
@@ -75,23 +78,23 @@ pub async fn coordination_markers<B: Bucket>(
 pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> Result<Swept, Unknown> {
     let env = bucket.env();
     let timeout = || Unknown::settled("sweep", bucket.name(), Cause::Timeout);
-    let begun = env.within(by, async {
+    let clock_and_head = env.within(by, async {
         // Read the clock first: an early time makes markers look younger, never older.
         let clock = bucket.clock().await?;
         let head = large::head_if(bucket, large::has_pages).await?;
         Ok((clock, head.filter(|head| head.bytes <= head.stream.records * SMALL_RECORD_BYTES)))
     });
     let during = |unknown: Unknown| unknown.during("sweep", bucket.name());
-    let (clock, head) = begun.await.unwrap_or_else(|_| Err(timeout())).map_err(during)?;
+    let (clock, head) = clock_and_head.await.unwrap_or_else(|_| Err(timeout())).map_err(during)?;
     let paged = match &head {
-        Some(head) => Box::pin(unswept_markers(bucket, (older_than, head), by)).await,
+        Some(head) => Box::pin(markers_from_pages(bucket, older_than, head, by)).await,
         None => None,
     };
-    let (markers, mut trouble) = if let Some(paged) = paged {
+    let FoundMarkers { markers, mut trouble } = if let Some(paged) = paged {
         paged
     } else {
         let pass = env.within(by, bucket.pass(&Filter::every(), Values::Without, by)).await;
-        markers(bucket, pass.unwrap_or_else(|_| Err(timeout())).map_err(during)?, clock, older_than, by).await
+        markers_from_scan(bucket, pass.unwrap_or_else(|_| Err(timeout())).map_err(during)?, clock, older_than, by).await
     };
 
     let found = markers.len() as u64;
@@ -106,7 +109,7 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
             let purged = env.within(by, bucket.purge(&key, revision)).await.unwrap_or_else(|_| Err(in_flight()));
             purged.map_err(|unknown| unknown.during("sweep", format!("{} {key}", bucket.name())))
         })
-        .buffer_unordered(PURGES_AT_ONCE);
+        .buffer_unordered(CONCURRENT_PURGES);
     while let Some(purged) = purges.next().await {
         match purged {
             Ok(gone) => removed += gone,
@@ -120,50 +123,61 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     Ok(Swept { found, removed, failed, trouble })
 }
 
-/// As [`markers`], by sequence. `None` if the bucket needs a scan instead.
+/// The markers that are old enough to purge.
+struct FoundMarkers {
+    /// Each with its revision.
+    markers: Vec<(Key, u64)>,
+    /// The error that ended the search. The markers found before it are kept.
+    trouble: Option<Unknown>,
+}
+
+/// Finds the markers among the bucket's oldest records. `None` if the bucket needs a scan instead.
 ///
-/// In a large bucket, it skips the records that earlier sweeps of this process have passed. No sweep passes a marker.
-async fn unswept_markers<B: Bucket>(
+/// In a large bucket, it begins where this process's last sweep found its first marker, or ended. That marker's purge may have
+/// failed, so no sweep begins behind it.
+async fn markers_from_pages<B: Bucket>(
     bucket: &B,
-    age: (Duration, &Head),
+    older_than: Duration,
+    head: &Head,
     by: Instant,
-) -> Option<(Vec<(Key, u64)>, Option<Unknown>)> {
-    let swept = &bucket.notes().swept;
+) -> Option<FoundMarkers> {
+    let swept_through = &bucket.notes().swept_through;
     let mut markers = Vec::new();
     if !large::is_large(bucket) {
-        swept.store(0, Ordering::Relaxed);
+        swept_through.store(0, Ordering::Relaxed);
     }
-    let scan = large::scan_old(bucket, swept.load(Ordering::Relaxed), age, |key, version| {
+    let scan = large::scan_old(bucket, swept_through.load(Ordering::Relaxed), older_than, head, |key, version| {
         if version.value.is_none() {
             markers.push((key, version.revision));
         } else if markers.is_empty() {
-            swept.store(version.revision, Ordering::Relaxed);
+            swept_through.store(version.revision, Ordering::Relaxed);
         }
     });
     let scanned = bucket.env().within(by, scan).await.unwrap_or_else(|_| Err(super::listing::timeout()));
     if large::needs_listing(bucket, &scanned) {
         return None;
     }
-    Some((markers, scanned.err().map(|unknown| unknown.during("sweep", bucket.name()))))
+    let trouble = scanned.err().map(|unknown| unknown.during("sweep", bucket.name()));
+    Some(FoundMarkers { markers, trouble })
 }
 
-/// The markers that are old enough, each with its revision. Those found before an error are kept.
-async fn markers<B: Bucket>(
+/// Finds the markers in a scan of all keys, and ends the scan.
+async fn markers_from_scan<B: Bucket>(
     bucket: &B,
     mut pass: B::KeyScan,
     clock: Timestamp,
     older_than: Duration,
     by: Instant,
-) -> (Vec<(Key, u64)>, Option<Unknown>) {
+) -> FoundMarkers {
     let older_than = SignedDuration::try_from(older_than).unwrap_or(SignedDuration::MAX);
     let mut markers = Vec::new();
     let mut pending = pass.to_deliver();
     let mut trouble = None;
     while pending > 0 {
-        let quiet = bucket.env().now() + QUIET;
-        match bucket.env().within(quiet, pass.next(by)).await {
-            // There is no index to wait for, so the quiet time starts at once.
-            Err(_quiet) => break,
+        let idle_at = bucket.env().now() + SCAN_IDLE_TIMEOUT;
+        match bucket.env().within(idle_at, pass.next(by)).await {
+            // There is no index to wait for, so the idle time starts at once.
+            Err(_idle) => break,
             Ok(Err(unknown)) => {
                 trouble = Some(unknown.during("sweep", bucket.name()));
                 break;
@@ -177,6 +191,6 @@ async fn markers<B: Bucket>(
             }
         }
     }
-    end(bucket, pass, by).await;
-    (markers, trouble)
+    key_scan::end(bucket, pass, by).await;
+    FoundMarkers { markers, trouble }
 }

@@ -1,22 +1,23 @@
 //! Lists many keys in small requests with pauses, so that renewals do not queue behind the replies.
 //!
-//! Uses the proofs of [`super`]. Tests: in this file.
+//! Uses the proof of [`by_index`]. Tests: in this file.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
 use coordproto::key::Filter;
 use coordproto::listing::{Collected, Index};
 
-use super::{COPY_KEYS, COPY_SLOW, Proof, certify, copies, copy, current, get_chunk, within_deadline};
-use crate::env::Instant;
-use crate::store::mirror::{self, Request};
+use super::batches::{self, BATCH_KEYS, Freshness, SLOW_BATCH_TIME};
+use super::{ListRequest, by_index, strategy, within_deadline};
+use crate::env::{Env, Instant};
+use crate::priority::Priority;
 use crate::store::{Bucket, Listing, ReadConsistency};
 
-/// Keys in one batched direct get.
-pub(in crate::store) const KEYS: usize = 200;
+/// Keys in one batch of a paced listing.
+pub(super) const PACED_BATCH_KEYS: usize = 200;
 
+/// The deadline grows by a second for each this many keys in the index.
 const KEYS_PER_EXTRA_SECOND: u64 = 5000;
 
 /// The listing must still end before a request to a node's API does.
@@ -25,58 +26,69 @@ const EXTRA_TIME_MAX: Duration = Duration::from_secs(15);
 /// Gives the same answer as a listing with [`ReadConsistency::Leader`]. An index with many keys extends the deadline.
 pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Listing, Unknown> {
     if bucket.replicas() == 1 {
-        // A single replica may have `allow_direct` off.
+        // Batches need `allow_direct`, which a bucket with one replica may have off.
         return bucket.list(filter, &ReadConsistency::Leader, by).await;
     }
-    let begun = Box::pin(async {
-        Ok(match mirror::list(Request { bucket, filter, barrier: None, is_paced: true, by }).await {
-            Some(listing) => ControlFlow::Break(listing),
-            None => ControlFlow::Continue(bucket.paged_index(filter, by).await?),
-        })
-    });
-    let index = match within_deadline(bucket, filter, by, begun).await? {
-        ControlFlow::Break(listing) => return Ok(listing),
-        ControlFlow::Continue(index) => index,
-    };
+    // No timeout surrounds the whole listing, because its deadline depends on the index. Each step has its own.
+    let request = ListRequest { bucket, filter, barrier: None, is_paced: true, by };
+    Priority::Listing.run(Box::pin(strategy::run(&request))).await
+}
+
+/// Reads the index by the request's deadline, and then the values by an extended one.
+pub(super) async fn list_by_index<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listing, Unknown> {
+    let ListRequest { bucket, filter, by, .. } = *request;
+    let index = within_deadline(bucket, filter, by, bucket.paged_index(filter, by)).await?;
     let now = bucket.env().now();
     let keys = index.len() as u64;
-    bucket.notes().mirrors.learn(filter, keys, index.stream());
-    // The rest of the deadline is a reserve for stale or silent members.
-    let target = now + by.since(now) / 3;
+    // The policy for full scans learns nothing here: it needs the time of a listing without pauses.
+    bucket.notes().mirrors.record_listing(filter, keys, index.stream());
+    // The other two thirds are a reserve for stale or silent members.
+    let finish_by = now + by.since(now) / 3;
     let by = by + Duration::from_secs(keys / KEYS_PER_EXTRA_SECOND).min(EXTRA_TIME_MAX);
     let listing = Box::pin(async {
-        let collected = if index.len() > KEYS {
-            get_paced(bucket, &index, target, by).await?
+        let collected = if index.len() > PACED_BATCH_KEYS {
+            read_values_paced(bucket, &index, finish_by, by).await?
         } else {
-            copy(bucket, filter, &index, by).await?
+            batches::read_values(bucket, filter, &index, by).await?
         };
-        let entries = certify(bucket, filter, &index, collected, by).await?.live;
-        Ok(Listing { entries, clock: index.clock, last_seq: index.last_seq })
+        let finished = by_index::certify(bucket, filter, &index, collected, by).await?;
+        Ok(by_index::listing_at(&index, finished.live))
     });
     within_deadline(bucket, filter, by, listing).await
 }
 
-/// Pauses as long as the rest can end by `target`.
-async fn get_paced<B: Bucket>(bucket: &B, index: &Index, target: Instant, by: Instant) -> Result<Collected, Unknown> {
+/// Reads small batches with pauses, for as long as full batches could still read the rest by `finish_by`.
+async fn read_values_paced<B: Bucket>(
+    bucket: &B,
+    index: &Index,
+    finish_by: Instant,
+    by: Instant,
+) -> Result<Collected, Unknown> {
     let env = bucket.env();
     let names = index.names().collect::<Vec<_>>();
-    let proof = Proof::Sequence(index.last_seq);
-    let mut rest = &names[..];
+    let freshness = Freshness::Sequence(index.last_seq);
+    let mut unread = &names[..];
     let mut entries = Vec::with_capacity(names.len());
-    while rest.len() > KEYS {
+    while unread.len() > PACED_BATCH_KEYS {
         let sent = env.now();
-        // After a failure, `copies` requests these keys again.
-        let Ok(chunk) = get_chunk(bucket, &rest[..KEYS], proof, by).await else { break };
-        entries.extend(chunk);
-        rest = &rest[KEYS..];
+        // After a failure, `read_batches` below requests these keys again.
+        let Ok(batch) = batches::read_batch(bucket, &unread[..PACED_BATCH_KEYS], freshness, by).await else { break };
+        entries.extend(batch);
+        unread = &unread[PACED_BATCH_KEYS..];
         let took = env.now().since(sent);
-        if env.now() + took * rest.len().div_ceil(COPY_KEYS) as u32 >= target {
+        let full_batches_left = unread.len().div_ceil(BATCH_KEYS) as u32;
+        if env.now() + took * full_batches_left >= finish_by {
             break;
         }
-        env.sleep(took.min(COPY_SLOW)).await;
+        pause_after(env, took).await;
     }
-    entries.extend(copies(bucket, rest, proof, by).await?);
-    Ok(current(entries))
+    entries.extend(batches::read_batches(bucket, unread, freshness, by).await?);
+    Ok(batches::collect_fresh(entries))
+}
+
+/// Leaves the brokers to other requests for as long as the last one took, up to [`SLOW_BATCH_TIME`].
+pub(super) async fn pause_after(env: &Env, took: Duration) {
+    env.sleep(took.min(SLOW_BATCH_TIME)).await;
 }
 
 #[cfg(test)]
@@ -95,9 +107,10 @@ mod tests {
         }
     }
 
-    /// Lists six chunks, and checks that all keys are there. Returns the number of batched direct gets, and the time.
+    /// Lists six batches, and checks that all keys are there. Returns the number of batched direct gets, and the time.
     async fn listed(replicas: u8, faults: Vec<Fault>) -> (usize, Duration) {
-        let (b, keys) = (Scripted::with_replicas(replicas).await, KEYS * 6);
+        let b = Scripted::with_replicas(replicas).await;
+        let keys = PACED_BATCH_KEYS * 6;
         fill(&b, keys).await;
         b.befalls(Verb::Copy, faults);
         let began = b.raw.env().now();
@@ -118,7 +131,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn many_keys_extend_the_deadline_only_after_the_index() {
-        let (b, second) = (Scripted::with_replicas(3).await, Duration::from_secs(1));
+        let b = Scripted::with_replicas(3).await;
+        let second = Duration::from_secs(1);
         fill(&b, KEYS_PER_EXTRA_SECOND as usize * 2).await;
         let delayed = async |verb| {
             b.befalls(verb, [Fault::Delay(second * 2)]);
@@ -136,13 +150,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn repeated_listing_loads_the_mirror_in_small_requests_and_then_needs_one() {
-        let (b, delay) = (Scripted::with_replicas(3).await, Duration::from_millis(10));
-        fill(&b, KEYS * 6).await;
+        let b = Scripted::with_replicas(3).await;
+        let delay = Duration::from_millis(10);
+        fill(&b, PACED_BATCH_KEYS * 6).await;
         let listed = async || {
             b.calls.lock().clear();
             let began = b.raw.env().now();
             let listing = list(&b.faulty, &Filter::every(), began + Duration::from_secs(10)).await.unwrap();
-            assert_eq!(listing.entries.len(), KEYS * 6);
+            assert_eq!(listing.entries.len(), PACED_BATCH_KEYS * 6);
             (b.calls.lock().len(), b.raw.env().now().since(began))
         };
         listed().await;

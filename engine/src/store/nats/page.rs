@@ -1,6 +1,11 @@
-//! Chooses how to read a page of a whole bucket: as one batch, or from a consumer or record by record where that would stall the broker.
+//! Chooses the requests for a page of a whole bucket.
 //!
-//! See "Buckets full of finished records" in `docs/internals/listings.md`. Tests: here, and `tests/tests/cluster/sizes.rs`.
+//! A page is usually one batch. But for each batch of a stream with gaps, the broker visits every key, which blocks the connection
+//! for seconds at millions of keys. A large bucket is therefore read from a consumer, or in a *walk*: concurrent requests for
+//! single records.
+//!
+//! Uses [`crate::jetstream`]. See "Buckets full of finished records" in `docs/internals/listings.md`. Tests: in this file, and
+//! `tests/tests/cluster/sizes.rs`.
 
 use std::time::Duration;
 
@@ -14,7 +19,7 @@ use super::NatsBucket;
 use crate::env::Instant;
 use crate::jetstream::Record;
 use crate::store::Bucket;
-use crate::store::bulk::PAGE;
+use crate::store::listing::cursor::PAGE_RECORDS;
 
 /// A broker visits this many keys in about the time that single requests need for a page.
 const VISITED_KEYS_MAX: u64 = 100_000;
@@ -22,8 +27,10 @@ const VISITED_KEYS_MAX: u64 = 100_000;
 /// About how long a broker needs to visit one key.
 const VISIT_NANOS: u64 = 250;
 
-/// A page from single requests takes 30 serial round trips, which is the time of ten writes. The brokers' work sets a minimum.
+/// A walk of one page takes 30 serial round trips, which is the time of this many writes.
 const WALK_WRITES: u32 = 10;
+
+/// A walk whose round trips take less than this is always used, because the brokers' work on it takes that long anyway.
 const WALK_TIME_MIN: Duration = Duration::from_millis(100);
 
 /// The most changes that are read one by one. Their replies of up to 1 MiB must fit the broker's 64 MiB for a connection.
@@ -43,16 +50,24 @@ fn has_gaps(Head { stream, first_seq, .. }: &Head) -> bool {
     stream.last_seq.saturating_sub(*first_seq) >= stream.records
 }
 
-/// Reads about `most` records after `after`, and says how many remain. `None` if only a batch can show that.
+/// The result of [`walk_page`].
+struct WalkedPage {
+    records: Vec<Record>,
+    /// About how many records follow. `None` if only a batch can show that.
+    pending: Option<u64>,
+}
+
+/// Walks about `most` records after sequence `after`. The leader's last sequence is `last` at first, and `last_seq` reads it again.
 ///
-/// A round ends the bucket if it has every sequence up to the leader's last. A missing record may have a replacement beyond that.
+/// A missing record may have a replacement beyond `last`. So the bucket ends only with a round that has every sequence up to it.
 async fn walk_page<L, W>(
-    (mut after, mut last): (u64, u64),
+    mut after: u64,
+    mut last: u64,
     most: usize,
     has_time: impl Fn() -> bool,
     last_seq: impl Fn() -> L,
     walk: impl Fn(u64, usize) -> W,
-) -> Result<(Vec<Record>, Option<u64>), Unknown>
+) -> Result<WalkedPage, Unknown>
 where
     L: Future<Output = Result<u64, Unknown>>,
     W: Future<Output = Result<Vec<Record>, Unknown>>,
@@ -67,18 +82,19 @@ where
         let bytes = page.iter().map(|record| record.value.len()).sum::<usize>();
         let is_full = page.len() >= 3 * most || bytes >= DRAIN_BYTES / 2;
         if is_end || rest > most as u64 || is_full && rest > 0 {
-            return Ok((page, Some(rest)));
+            return Ok(WalkedPage { records: page, pending: Some(rest) });
         } else if is_full || !has_time() {
             break;
         }
-        (after, last) = (reached, last_seq().await?);
+        after = reached;
+        last = last_seq().await?;
     }
-    // A leader behind the page is deposed.
-    Ok((page, (after == last).then_some(0)))
+    // If `last` is below the page's end, a deposed leader has answered, which does not prove the end of the bucket.
+    Ok(WalkedPage { records: page, pending: (after == last).then_some(0) })
 }
 
 /// The records after `after` and up to `last` at least. `None` if a replica stays stale.
-async fn read_singly<F>([mut after, last]: [u64; 2], each: impl Fn(u64) -> F) -> Result<Option<Vec<Record>>, Unknown>
+async fn read_singly<F>(mut after: u64, last: u64, each: impl Fn(u64) -> F) -> Result<Option<Vec<Record>>, Unknown>
 where
     F: Future<Output = Result<Vec<Record>, Unknown>>,
 {
@@ -94,7 +110,7 @@ where
 }
 
 impl NatsBucket {
-    /// Boxed, because the futures of its callers are near the compiler's limit of depth.
+    /// Implements [`Bucket::page_after`]. Boxed, because the futures of its callers are near the compiler's limit of depth.
     pub(super) fn read_page(&self, after: u64, most: usize, by: Instant) -> BoxFuture<'_, Result<Tail, Unknown>> {
         Box::pin(async move {
             let keys = self.notes().records();
@@ -107,8 +123,8 @@ impl NatsBucket {
                 let has_time = || self.env().now() < by.min(began + batch_time);
                 let last_seq = || self.standing(self.deadline()).map_ok(|stream| stream.last_seq).boxed();
                 let walk = |after, most| self.jetstream.walk(&self.stream, after, most, by).boxed();
-                let (mut records, pending) =
-                    walk_page((after, head.stream.last_seq), most, has_time, last_seq, walk).await?;
+                let WalkedPage { mut records, pending } =
+                    walk_page(after, head.stream.last_seq, most, has_time, last_seq, walk).await?;
                 let after = records.last().map_or(after, |record| record.revision);
                 let (rest, pending) = match pending {
                     Some(pending) => (Vec::new(), pending),
@@ -132,10 +148,10 @@ impl NatsBucket {
         Box::pin(async move {
             let few = (self.notes().records() / COUNTED_PER_REQUEST).min(SINGLE_CHANGES_MAX).min(most as u64);
             let slow_at = by.min(self.env().now() + self.jetstream.distance().allow(SINGLE_CHANGES_TIMEOUT, 1));
-            if self.has_tail
+            if self.reads_by_sequence
                 && (1..=few).contains(&last.saturating_sub(after))
                 && let each =
-                    read_singly([after, last], |after| self.jetstream.next_each(&self.stream, after, last).boxed())
+                    read_singly(after, last, |after| self.jetstream.next_each(&self.stream, after, last).boxed())
                 && let Ok(Ok(Some(records))) = self.env().within(slow_at, each).await
             {
                 return Ok(self.tail_of(records, 0));
@@ -144,7 +160,8 @@ impl NatsBucket {
         })
     }
 
-    /// A second attempt would repeat the broker's visit of all keys, so it waits for four times as long.
+    /// Reads one batch, and how many records follow it. A resend would make the broker visit all keys again, so the request
+    /// first waits four times as long as that visit should take.
     pub(super) fn batch_after<'a>(
         &'a self,
         subject: &'a str,
@@ -162,16 +179,17 @@ impl NatsBucket {
         )
     }
 
-    /// Reads from one consumer, so that the broker counts only once. Pages cover what it leaves, so a failure costs only time.
+    /// Implements [`Bucket::first_pages`] with one consumer, so that the broker visits the keys only once. The caller reads the
+    /// rest in pages, so a failure costs only time.
     pub(super) fn stream_pages<'a>(&'a self, take: &'a mut (dyn FnMut(Tail) + Send), by: Instant) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            if !self.one_revision || self.notes().records() <= VISITED_KEYS_MAX {
+            if !self.keeps_one_revision || self.notes().records() <= VISITED_KEYS_MAX {
                 return;
             }
             let mut page = Vec::new();
             let collect = |record| {
                 page.push(record);
-                if page.len() == PAGE {
+                if page.len() == PAGE_RECORDS {
                     take(self.tail_of(std::mem::take(&mut page), 1));
                 }
             };
@@ -184,7 +202,7 @@ impl NatsBucket {
 
     pub(super) fn tail_of(&self, records: Vec<Record>, pending: u64) -> Tail {
         let delivered = records.len();
-        let entries: Vec<_> = records.into_iter().filter_map(|record| self.version(record)).collect();
+        let entries: Vec<_> = records.into_iter().filter_map(|record| self.entry(record)).collect();
         let others = (delivered - entries.len()) as u64;
         Tail::new(entries, others, pending)
     }
@@ -199,13 +217,14 @@ mod tests {
 
     /// The revisions of a page and its rest. The leader's last sequence is 3, and grows by `growth` in each round.
     async fn page(growth: u64, most: usize, exists: impl Fn(&u64) -> bool) -> (Vec<u64>, Option<u64>) {
-        let (last, time) = (Cell::new(3), jiff::Timestamp::UNIX_EPOCH);
+        let last = Cell::new(3);
+        let time = jiff::Timestamp::UNIX_EPOCH;
         let record = |revision| Record { subject: "k".into(), revision, time, value: "v".into(), marker: None };
         let has_time = || last.get() < 20;
         let last_seq = || ready(Ok(last.replace(last.get() + growth) + growth));
         let walk =
             |after: u64, most| ready(Ok((after + 1..=last.get()).filter(&exists).take(most).map(record).collect()));
-        let (records, rest) = walk_page((0, 3), most, has_time, last_seq, walk).await.unwrap();
+        let WalkedPage { records, pending: rest } = walk_page(0, 3, most, has_time, last_seq, walk).await.unwrap();
         (records.iter().map(|record| record.revision).collect(), rest)
     }
 
@@ -232,7 +251,7 @@ mod tests {
             Ok(vec![Record { subject: "k".into(), revision: after + 1, time, value: "v".into(), marker: None }])
         };
         for (last, read) in [(13, Some(3)), (14, None)] {
-            assert_eq!(read_singly([10, last], one).await.unwrap().map(|records| records.len()), read);
+            assert_eq!(read_singly(10, last, one).await.unwrap().map(|records| records.len()), read);
         }
     }
 }

@@ -73,7 +73,7 @@ impl NatsBucket {
 
     pub(crate) async fn set_age(&self, age: Duration) -> Result<(), Unknown> {
         const OP: &str = "set age";
-        let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.gone(OP))?;
+        let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.stream_not_found(OP))?;
         let mut config = info.config().map_err(|garbage| self.unknown(OP, garbage.into()))?;
         change_age(&mut config, age, info.ts);
         self.jetstream.update_stream(&config, self.deadline()).await

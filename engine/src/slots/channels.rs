@@ -21,9 +21,9 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::table::{Entry, Row, Table};
 use crate::safe_default::SafeDefault;
+use crate::store::listing::{large, unfinished};
 use crate::store::modify::{Begin, Step};
 use crate::store::replace::purge_revision;
-use crate::store::listing::{large, unfinished};
 use crate::store::{Bucket, Listing, ReadConsistency, Store, operation};
 
 /// The most purges at the same time. Each needs a quorum.

@@ -1,11 +1,15 @@
-//! The process of a node: builds the parts, starts them, and stops them in one order.
+//! The process of a node, from its first log line to its exit.
 //!
-//! `boot` waits for the store, and `running` starts and stops the roles. The API's probes answer throughout.
-//! Uses every other part. Tests: `engine/node/tests/node/run.rs`.
+//! 1. `run_process` starts the HTTP server, so that the probes answer during all later steps.
+//! 2. `boot` waits for the store, the database and the keys.
+//! 3. `running` starts the node's roles, serves until a stop is requested, and stops the roles in order.
+//!
+//! Uses every other part of the node. Tests: `engine/node/tests/node/run.rs`.
 
 mod binding;
 mod boot;
 mod deadline;
+mod duty_roles;
 mod earlier;
 mod grow;
 mod hosting;
@@ -24,16 +28,17 @@ use std::time::Duration;
 
 use engine::broker::{BrokerError, NodeBroker};
 use engine::env::Env;
-use engine::tasks;
+use engine::tasks::{self, Task};
 use futures_util::future::{LocalBoxFuture, join};
 use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-pub(crate) use self::join::Fleet;
-use self::running::Running;
+pub(crate) use self::join::FleetJoiner;
+use self::running::RunningNode;
 use crate::config::{self, Additions, Broker, Settings};
 use crate::control::{self, Control, Seed};
+use crate::http::tls::Certificate;
 use crate::http::{self, Api, metrics, server};
 use crate::local::LocalError;
 use crate::observe::metrics::store::Export;
@@ -44,16 +49,10 @@ use crate::support::race::unless;
 pub const BOOT_WITHIN: Duration = Duration::from_secs(30 * 60);
 
 /// The longest wait between two attempts to connect, or to announce the node.
-const RETRY_MAX: Duration = Duration::from_secs(5);
-
-/// How long the rest of a stop may take after the seats are given up.
-const STOP_WITHIN: Duration = Duration::from_secs(60);
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// How long load balancers get to notice that `/ready` answers 503.
 pub const DRAIN_MIN: Duration = Duration::from_secs(10);
-
-/// How long a node that stops may write its last changes.
-const LAST_WRITE_WITHIN: Duration = Duration::from_secs(2);
 
 /// Why a node did not start, or ended by itself.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +73,7 @@ pub enum RunError {
     /// The fleet's records cannot be used, and waiting does not help.
     #[error(transparent)]
     Coordination(#[from] engine::Error),
-    /// The broker was away for too long.
+    /// The broker was unreachable for too long.
     #[error("no broker for {} s: {last}", waited.as_secs())]
     Away {
         /// How long the node waited.
@@ -93,7 +92,9 @@ pub enum RunError {
     Watchdog(io::Error),
 }
 
-/// Runs a node until `stop`, which returns how long load balancers get to notice it. `started` is called when the node serves.
+/// Runs a node until `stop` completes. The output of `stop` is the time that load balancers get to notice the drain.
+///
+/// The node calls `started` when it begins to serve.
 ///
 /// # Errors
 /// Why the node did not start, or ended by itself.
@@ -108,6 +109,8 @@ pub async fn run(
 }
 
 /// As [`run`], with every key of the node file.
+///
+/// The generic callbacks stay in this small function, and reach the node through two channels.
 pub(crate) async fn run_with(
     env: Env,
     settings: (Settings, Additions),
@@ -115,74 +118,133 @@ pub(crate) async fn run_with(
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
 ) -> Result<(), RunError> {
-    let (serves, served) = oneshot::channel();
-    let (stops, stopped) = oneshot::channel();
+    let (started_sender, started_receiver) = oneshot::channel();
+    let (stop_sender, stop_receiver) = oneshot::channel();
     let callbacks = async {
+        let call_started = async { started_receiver.await.map(|control| started(&control)) };
+        let forward_stop = async { stop_sender.send(stop.await) };
         // An error of either channel means that the node has ended.
-        let _ended =
-            join(async { served.await.map(|control| started(&control)) }, async { stops.send(stop.await) }).await;
+        let _ended = join(call_started, forward_stop).await;
         std::future::pending::<()>().await;
     };
-    unless(callbacks, erased(env, settings, seed, serves, stopped)).await.expect("the callbacks never end")
+    unless(callbacks, run_boxed(env, settings, seed, started_sender, stop_receiver))
+        .await
+        .expect("the callbacks never end")
 }
 
-/// The node without type parameters, so only this crate compiles its body.
+/// The node as a future without type parameters. Otherwise each crate that calls [`run`] would compile the whole node.
 #[inline(never)]
-fn erased(
+fn run_boxed(
     env: Env,
     settings: (Settings, Additions),
     seed: Option<Seed>,
-    serves: oneshot::Sender<Control>,
-    stopped: oneshot::Receiver<Duration>,
+    started: oneshot::Sender<Control>,
+    stop: oneshot::Receiver<Duration>,
 ) -> LocalBoxFuture<'static, Result<(), RunError>> {
-    let started = |control: &Control| drop(serves.send(control.clone()));
-    Box::pin(serve(env, settings, seed, started, async { stopped.await.unwrap_or_default() }))
+    let started = |control: &Control| drop(started.send(control.clone()));
+    let stop = async { stop.await.unwrap_or_default() };
+    Box::pin(run_process(env, settings, seed, started, stop))
 }
 
-async fn serve(
+/// Runs [`run_node`] with what only a real process has: the HTTP server, reloads of files, and the service manager.
+async fn run_process(
     env: Env,
     (settings, mut additions): (Settings, Additions),
     seed: Option<Seed>,
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
 ) -> Result<(), RunError> {
-    tell(&[extend_timeout(BOOT_WITHIN)]);
-    let tokens = settings.api.as_ref().map(|api| (api.tokens.clone(), api.anonymous_read));
-    let (tokens, anonymous_read) = tokens.unwrap_or_default();
-    let ingress = settings.about.roles.iter().any(|role| role == "ingress");
-    let options = http::Options { node: settings.node.clone(), tokens, anonymous_read, ingress };
-    let api = Api::new(env.clone(), options, metrics::install());
-    let counts = Export::new(api.sources());
-    let files = additions.certificates.clone();
-    let faults = api.faults().clone();
-    let sources = api.sources().clone();
-    let _certificates = tasks::spawn(api.certificates().clone().watch(env.clone(), files, faults, sources));
+    notify_manager(&[extend_timeout(BOOT_WITHIN)]);
+    let api = new_api(&env, &settings);
+    let store_metrics = Export::new(api.sources());
+    let _certificate_checks = spawn_certificate_checks(&env, &api, &additions);
     let _reloads = reload::start(&env, &api, &settings, &mut additions);
-    wait_for(&api, "its coordination store");
-    let (end, ended) = oneshot::channel::<()>();
-    let serving = match &settings.api {
-        Some(address) => {
-            let certificate = additions.certificate.clone();
-            let listener = (listen(address, certificate.is_some()).await?, certificate);
-            // An error means that the other end was dropped, which is the signal.
-            let serve = server::serve_as(env.clone(), listener, api.router(), async { drop(ended.await) });
-            Some(tasks::spawn(serve))
-        }
+    report_waiting_for(&api, "its coordination store");
+    let http_server = match &settings.api {
+        Some(address) => Some(HttpServer::start(&env, &api, address, additions.certificate.clone()).await?),
         None => None,
     };
     let _dropped_lines = tasks::spawn(crate::observe::log::report(env.clone(), api.faults().clone()));
-    let join = async |fleet: &Fleet<'_>, broker| {
-        Box::pin(fleet.join(broker, &api)).await.inspect(|(_, plane)| counts.joined(plane))
+
+    let join = async |joiner: &FleetJoiner<'_>, broker| {
+        Box::pin(joiner.join(broker, &api)).await.inspect(|(_, plane)| store_metrics.joined(plane))
     };
-    let worked = tokio::select! {
-        worked = Box::pin(work(&env, (settings, additions), seed, &api, join, started, stop)) => worked,
+    let result = tokio::select! {
+        result = Box::pin(run_node(&env, (settings, additions), seed, &api, join, started, stop)) => result,
         never = pulse::run(&env, || api.stall_lag()) => match never {},
     };
-    drop(end);
-    if let Some(serving) = serving {
-        serving.join().await;
+
+    if let Some(http_server) = http_server {
+        http_server.stop().await;
     }
-    worked
+    result
+}
+
+/// Boots a node, serves, and stops it. The simulation enters here, with a `join` that opens a simulated store.
+pub(crate) async fn run_node(
+    env: &Env,
+    settings: (Settings, Additions),
+    seed: Option<Seed>,
+    api: &Api,
+    join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
+    started: impl FnOnce(&Control),
+    stop: impl Future<Output = Duration>,
+) -> Result<(), RunError> {
+    let mut stop = pin!(stop);
+    let Some(booted) = unless(&mut stop, Box::pin(boot::boot(env, settings, api, join))).await else {
+        // The node has served nothing, so it need not wait for load balancers.
+        api.drain();
+        api.disconnect();
+        return Ok(());
+    };
+    let mut node = RunningNode::start(booted?, seed, api)?;
+    let served = Box::pin(node.serve(started, stop)).await;
+    Box::pin(node.stop(served)).await
+}
+
+/// A node without an HTTP server has an [`Api`] too, because it holds the node's faults and metrics.
+fn new_api(env: &Env, settings: &Settings) -> Api {
+    let options = http::Options {
+        node: settings.node.clone(),
+        tokens: settings.api.as_ref().map(|api| api.tokens.clone()).unwrap_or_default(),
+        anonymous_read: settings.api.as_ref().is_some_and(|api| api.anonymous_read),
+        ingress: settings.about.roles.iter().any(|role| role == "ingress"),
+    };
+    Api::new(env.clone(), options, metrics::install())
+}
+
+fn spawn_certificate_checks(env: &Env, api: &Api, additions: &Additions) -> Task<()> {
+    let files = additions.certificates.clone();
+    let faults = api.faults().clone();
+    let sources = api.sources().clone();
+    tasks::spawn(api.certificates().clone().watch(env.clone(), files, faults, sources))
+}
+
+/// The task that serves the API.
+struct HttpServer {
+    task: Task<()>,
+    /// Dropping it asks the task to end.
+    stop_signal: oneshot::Sender<()>,
+}
+
+impl HttpServer {
+    async fn start(
+        env: &Env,
+        api: &Api,
+        address: &config::Api,
+        certificate: Option<Certificate>,
+    ) -> Result<HttpServer, RunError> {
+        let listener = listen(address, certificate.is_some()).await?;
+        let (stop_signal, stop_receiver) = oneshot::channel::<()>();
+        let stop_requested = async { drop(stop_receiver.await) };
+        let task = tasks::spawn(server::serve_as(env.clone(), (listener, certificate), api.router(), stop_requested));
+        Ok(HttpServer { task, stop_signal })
+    }
+
+    async fn stop(self) {
+        drop(self.stop_signal);
+        self.task.join().await;
+    }
 }
 
 async fn listen(config::Api { host, port, .. }: &config::Api, tls: bool) -> Result<TcpListener, RunError> {
@@ -195,31 +257,9 @@ async fn listen(config::Api { host, port, .. }: &config::Api, tls: bool) -> Resu
     Ok(listener)
 }
 
-/// The life of a node behind its API. `join` opens the fleet's store.
-pub(crate) async fn work(
-    env: &Env,
-    settings: (Settings, Additions),
-    seed: Option<Seed>,
-    api: &Api,
-    join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
-    started: impl FnOnce(&Control),
-    stop: impl Future<Output = Duration>,
-) -> Result<(), RunError> {
-    let mut stop = pin!(stop);
-    let Some(booted) = unless(&mut stop, Box::pin(boot::boot(env, settings, api, join))).await else {
-        // The node has served nothing, so no client has to notice its end.
-        api.drain();
-        api.disconnect();
-        return Ok(());
-    };
-    let mut running = Running::start(booted?, seed, api)?;
-    let served = Box::pin(running.serve(started, stop)).await;
-    Box::pin(running.stop(served)).await
-}
-
-/// Says what the node waits for, in `/health` and to the service manager.
-fn wait_for(api: &Api, what: &str) {
-    tell(&[NotifyState::Status(&format!("waits for {what}"))]);
+/// Shows what the node waits for, in `/health` and in the service manager's status.
+fn report_waiting_for(api: &Api, what: &str) {
+    notify_manager(&[NotifyState::Status(&format!("waits for {what}"))]);
     api.wait_for(Some(what.to_owned()));
 }
 
@@ -228,9 +268,9 @@ fn extend_timeout(time: Duration) -> NotifyState<'static> {
     NotifyState::ExtendTimeoutUsec(u32::try_from(time.as_micros()).unwrap_or(u32::MAX))
 }
 
-/// Tells the service manager, if there is one.
-fn tell(state: &[NotifyState<'_>]) {
-    if let Err(error) = supervised::tell(state).unwrap_or_else(|| sd_notify::notify(state)) {
+/// Notifies the service manager, if there is one. Under `--supervise`, the parent process relays the notification.
+fn notify_manager(state: &[NotifyState<'_>]) {
+    if let Err(error) = supervised::notify_parent(state).unwrap_or_else(|| sd_notify::notify(state)) {
         tracing::debug!(%error, "service_manager_unreachable");
     }
 }

@@ -17,7 +17,7 @@ pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
     let mut logged = Vec::new();
     let in_force = || on!(&plane, store => store.seat_ttl());
     while in_force() < Some(seat_ttl) {
-        match Box::pin(try_once(&plane, seat_ttl)).await {
+        match Box::pin(try_bind(&plane, seat_ttl)).await {
             Ok(_) if in_force() >= Some(seat_ttl) => break,
             Ok(nodes) if nodes.is_empty() || nodes == logged => {}
             Ok(nodes) => {
@@ -36,8 +36,8 @@ pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
     tracing::info!(seat_ttl_s = in_force().map(|ttl| ttl.as_secs()), "seats_bound");
 }
 
-/// Returns the nodes that prevent it.
-async fn try_once(plane: &Plane, seat_ttl: Duration) -> Result<Vec<String>, Error> {
+/// Binds the seats, unless a live node runs a release without bound seats. Returns those nodes.
+async fn try_bind(plane: &Plane, seat_ttl: Duration) -> Result<Vec<String>, Error> {
     let mut older = plane.node_leases().await?;
     older.retain(|lease| Presence::read(lease.meta.as_ref()).binds != Some(true));
     if older.is_empty() {

@@ -1,4 +1,7 @@
-//! All that a node waits for before it claims anything: the store, its database, the keys, a restore, and its earlier leases.
+//! The steps that a node waits for before it claims any lease.
+//!
+//! It joins the fleet's store, opens its database, reads the fleet's keys, waits for the end of any restore, and frees
+//! the leases of its earlier process. `/health` names the current step.
 //!
 //! Uses `join` and `earlier`. Tests: `engine/node/tests/node/run.rs` and `engine/node/tests/node/process.rs`.
 
@@ -11,7 +14,7 @@ use engine::tasks::{self, Task};
 use futures_util::FutureExt;
 
 use super::deadline::BootDeadline;
-use super::{Fleet, RunError, binding, earlier, presence, wait_for};
+use super::{FleetJoiner, RunError, binding, earlier, presence, report_waiting_for};
 use crate::cluster::backup::{Site, gate};
 use crate::cluster::members::Members;
 use crate::cluster::monitor::{self, Joined, Monitor};
@@ -21,113 +24,168 @@ use crate::duties::backups::Schedule;
 use crate::http::Api;
 use crate::http::services::Services;
 use crate::local::Local;
+use crate::observe::faults::Faults;
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seal::keeper::{self, Keeper};
 
-/// A node that may use its fleet's store.
-pub(super) struct Booted {
+/// A node that may use its fleet's store, and has started no role yet.
+pub(super) struct BootedNode {
+    /// The node's id.
     pub(super) node: String,
-    pub(super) about: node_file::Node,
-    pub(super) announced: Presence,
+    /// The section `node` of the node file.
+    pub(super) node_settings: node_file::Node,
+    /// The fields of the node's presence that never change.
+    pub(super) fixed_presence: Presence,
     pub(super) has_api: bool,
-    /// When the start gives up.
-    pub(super) by: Instant,
+    /// When the node gives up its start. The control plane gets the time that is left.
+    pub(super) boot_deadline: Instant,
     pub(super) deps: Dependencies,
+    /// What a backup reads, and a restore writes.
     pub(super) site: Site,
     pub(super) backups: Option<Schedule>,
+    /// `None` unless the node runs a broker in a cluster.
     pub(super) members: Option<Members>,
-    /// Tasks that last as long as the node.
+    /// Tasks that need no orderly stop. They end when the node is dropped.
     pub(super) tasks: Vec<Task<()>>,
-    pub(super) server: Option<NodeBroker>,
+    /// The node's own broker, if it runs one.
+    pub(super) broker: Option<NodeBroker>,
     pub(super) monitor: Monitor,
 }
 
+impl BootedNode {
+    pub(super) fn has_role(&self, role: &str) -> bool {
+        self.node_settings.roles.iter().any(|own| own == role)
+    }
+
+    /// Whether the fleet has members, and this node is not one of them.
+    pub(super) fn is_non_member(&self) -> bool {
+        let is_client = self.fixed_presence.client == Some(true);
+        let members = self.fixed_presence.brokers.as_ref();
+        is_client || members.is_some_and(|members| !members.is_empty() && !members.contains(&self.node))
+    }
+}
+
+/// Boots a node. `join` opens the fleet's store, and returns it with the node's own broker.
 pub(super) async fn boot(
     env: &Env,
     (settings, Additions { joining, local_leases, seat_ttl, backups, .. }): (Settings, Additions),
     api: &Api,
-    join: impl AsyncFnOnce(&Fleet<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
-) -> Result<Booted, RunError> {
+    join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
+) -> Result<BootedNode, RunError> {
     let deadline = &BootDeadline::new(env);
     let has_api = settings.api.is_some();
     let faults = api.faults();
-    let announced = presence::located(&settings);
-    let Settings { node, about, broker, replicas, lease_ttl, store, keyring, .. } = settings;
-    let is_temporary = broker.is_of_client_node() && store.as_os_str().is_empty();
+    let addresses = presence::with_addresses(&settings);
+    let Settings {
+        node,
+        about: node_settings,
+        broker: broker_settings,
+        replicas,
+        lease_ttl,
+        store: database_path,
+        keyring,
+        ..
+    } = settings;
+    let is_database_temporary = broker_settings.is_of_client_node() && database_path.as_os_str().is_empty();
     keyring.admit(&joining.join_credentials);
-    let brokers = broker.members(&node);
-    let members = brokers.iter().cloned().collect();
-    let options = monitor::Options { env: env.clone(), node: node.clone(), members, lease_ttl, faults: faults.clone() };
-    let monitor = Monitor::start(options);
-    let fleet =
-        Fleet { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, joining, deadline };
-    let (server, plane) = join(&fleet, broker).await?;
+    let member_names = broker_settings.members(&node);
+
+    // 1. Join the fleet's store.
+    let monitor = Monitor::start(monitor::Options {
+        env: env.clone(),
+        node: node.clone(),
+        members: member_names.iter().cloned().collect(),
+        lease_ttl,
+        faults: faults.clone(),
+    });
+    let joiner =
+        FleetJoiner { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, joining, deadline };
+    let (broker, plane) = join(&joiner, broker_settings).await?;
     if local_leases {
         forget_leases(&plane).await;
     }
 
-    wait_for(api, "its database");
-    let local = if is_temporary { Local::temporary(env.clone())? } else { Local::open(&store, env.clone()).await? };
+    // 2. Open the node's own database.
+    report_waiting_for(api, "its database");
+    let local = if is_database_temporary {
+        Local::temporary(env.clone())?
+    } else {
+        Local::open(&database_path, env.clone()).await?
+    };
     let present = api.presence().subscribe();
     let runtime = Runtime::default();
     monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });
     let site = Site { env: env.clone(), plane: plane.clone(), local: Some(local.clone()), keyring: keyring.clone() };
     let deps = Dependencies { env: env.clone(), plane, local, keyring, runtime };
 
-    wait_for(api, "the fleet's keys");
-    let Dependencies { plane, local, keyring, .. } = deps.clone();
-    let members = brokers.clone();
-    let options = keeper::Options { env: env.clone(), plane, local, keyring, faults: faults.clone(), members };
-    let mut keeper = Keeper::new(options);
-    Box::pin(keeper.start(deadline.at())).await?;
-    let mut tasks = vec![tasks::spawn(keeper.run())];
-    if let Some(server) = server.as_ref().filter(|_| brokers.contains(&node)) {
-        let directory = server.directory().to_owned();
-        let sources = api.sources().clone();
-        tasks.push(tasks::spawn(crate::cluster::resources::export(env.clone(), server.system(), directory, sources)));
-    }
-    let members = server.as_ref().filter(|_| brokers.len() > 1).map(|server| {
-        let listed = Listed::new(brokers.clone(), replicas);
-        let brokers = server.membership();
-        Members {
-            env: env.clone(),
-            node: node.clone(),
-            listed,
-            brokers,
-            system: server.system(),
-            plane: deps.plane.clone(),
-        }
-    });
-    tasks.extend(members.clone().map(|members| tasks::spawn(members.run(faults.clone()))));
+    // 3. Read the fleet's keys.
+    report_waiting_for(api, "the fleet's keys");
+    let mut key_keeper = new_key_keeper(&deps, faults, &member_names);
+    Box::pin(key_keeper.start(deadline.at())).await?;
+    let mut tasks = vec![tasks::spawn(key_keeper.run())];
 
+    // 4. Watch the node's own broker, and the members of its cluster.
+    if let Some(broker) = broker.as_ref().filter(|_| member_names.contains(&node)) {
+        tasks.push(spawn_broker_metrics(env, broker, api));
+    }
+    let members = broker.as_ref().filter(|_| member_names.len() > 1).map(|broker| Members {
+        env: env.clone(),
+        node: node.clone(),
+        listed: Listed::new(member_names.clone(), replicas),
+        brokers: broker.membership(),
+        system: broker.system(),
+        plane: deps.plane.clone(),
+    });
+    if let Some(members) = members.clone() {
+        tasks.push(tasks::spawn(members.run(faults.clone())));
+    }
+
+    // 5. Wait for the end of any restore. The API already serves the routes that a restore needs.
     api.serve(Services::for_restore(site.clone(), members.clone()));
-    wait_for(api, "the end of any restore");
-    let Ok(()) = deadline.excluding(Box::pin(gate::wait(&site, &store, faults)).never_error()).await;
-    wait_for(api, "the leases of its earlier process");
-    Box::pin(earlier::release(env, &deps.plane, &store)).await;
-    // A node without the setting logs the fleet's.
-    let seat_ttl = seat_ttl.or_else(|| on!(&deps.plane, store => store.seat_ttl()));
-    tasks.extend(seat_ttl.map(|ttl| tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), ttl))));
-    let announced = presence::announced(announced, env, &about, &brokers, replicas);
-    Ok(Booted {
+    report_waiting_for(api, "the end of any restore");
+    let Ok(()) = deadline.excluding(Box::pin(gate::wait(&site, &database_path, faults)).never_error()).await;
+
+    // 6. Free the leases that a crashed process of this node has left.
+    report_waiting_for(api, "the leases of its earlier process");
+    Box::pin(earlier::release(env, &deps.plane, &database_path)).await;
+
+    // 7. Bind the fleet's seats. On a node without the setting, the task only logs the fleet's value.
+    if let Some(seat_ttl) = seat_ttl.or_else(|| on!(&deps.plane, store => store.seat_ttl())) {
+        tasks.push(tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), seat_ttl)));
+    }
+
+    let fixed_presence = presence::with_fixed_fields(addresses, env, &node_settings, &member_names, replicas);
+    Ok(BootedNode {
         node,
-        about,
-        announced,
+        node_settings,
+        fixed_presence,
         has_api,
-        by: deadline.at(),
+        boot_deadline: deadline.at(),
         deps,
         site,
         backups,
         members,
         tasks,
-        server,
+        broker,
         monitor,
     })
 }
 
-/// `coordination.type = "local"`: deletes the leases of the earlier process, which the lock of the broker's directory proves
-/// ended. Their fencing tokens go on, and the leases of clients stay.
+fn new_key_keeper(deps: &Dependencies, faults: &Faults, member_names: &[String]) -> Keeper {
+    let Dependencies { env, plane, local, keyring, .. } = deps.clone();
+    Keeper::new(keeper::Options { env, plane, local, keyring, faults: faults.clone(), members: member_names.to_vec() })
+}
+
+fn spawn_broker_metrics(env: &Env, broker: &NodeBroker, api: &Api) -> Task<()> {
+    let directory = broker.directory().to_owned();
+    tasks::spawn(crate::cluster::resources::export(env.clone(), broker.system(), directory, api.sources().clone()))
+}
+
+/// Deletes the leases of the earlier process, for `coordination.type = "local"`.
+///
+/// This process holds the lock of the broker's directory, which proves that the earlier one has ended. The fencing
+/// counters and the leases of clients stay.
 async fn forget_leases(plane: &Plane) {
     tracing::info!("seat_placement_is_process_local");
     if let Plane::Nats(store) = plane

@@ -1,4 +1,5 @@
-//! When a node's start gives up. A copy of the store takes as long as its size demands, so that time does not count.
+//! The deadline of a node's start. The time that a copy of the store takes does not count, because it grows with the
+//! store.
 //!
 //! Uses the service manager's socket. Tests: in this file.
 
@@ -7,7 +8,7 @@ use std::time::Duration;
 use engine::env::{Env, Instant};
 use parking_lot::Mutex;
 
-use super::{BOOT_WITHIN, extend_timeout, tell};
+use super::{BOOT_WITHIN, extend_timeout, notify_manager};
 
 /// How often a copy asks the service manager for more time.
 const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
@@ -30,20 +31,21 @@ impl BootDeadline {
         self.env.now() >= self.at()
     }
 
-    /// Adds the time since `began`, in which another node has copied.
+    /// Extends the deadline by the time since `began`, during which another node has copied the store.
     pub(super) fn exclude_since(&self, began: Instant) {
         self.add_since(began);
-        tell(&[extend_timeout(BOOT_WITHIN)]);
+        notify_manager(&[extend_timeout(BOOT_WITHIN)]);
     }
 
-    /// Waits for a copy. The time of a failed one counts, so that the attempts end.
+    /// Waits for a copy, and extends the deadline by its time.
+    /// A failed copy extends nothing, or its retries would never end.
     pub(super) async fn excluding<T, E>(&self, mut copy: impl Future<Output = Result<T, E>> + Unpin) -> Result<T, E> {
         let began = self.env.now();
         loop {
             if let Ok(copied) = self.env.within(self.env.now() + EXTEND_INTERVAL, &mut copy).await {
                 return copied.inspect(|_| self.add_since(began));
             }
-            tell(&[extend_timeout(BOOT_WITHIN + EXTEND_INTERVAL)]);
+            notify_manager(&[extend_timeout(BOOT_WITHIN + EXTEND_INTERVAL)]);
         }
     }
 

@@ -1,7 +1,11 @@
-//! Frees the leases of this node's earlier processes after a crash, so that it need not wait for their TTL.
+//! Frees the leases of this node's earlier processes after a crash, so that the node need not wait for their TTL.
 //!
-//! A process holds the lock of its database for life. Holding that very file's lock, in the same boot, proves that it has ended.
-//! Tests: in this file, and `engine/node/tests/node/faults/elections.rs`.
+//! That is safe only if those processes have ended. The same node id proves nothing, because a copy of the directory
+//! may run elsewhere. But a process holds the lock of its database for life. So each process notes its name and the
+//! identity of that lock beside the database. A later process that holds the same lock, in the same boot, knows that
+//! the earlier ones have ended.
+//!
+//! Uses [`crate::plane`]. Tests: in this file, and `engine/node/tests/node/faults/elections.rs`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -16,11 +20,11 @@ use crate::plane::{Plane, on};
 /// How many processes a note names. One may end before it has freed the leases of the one before.
 const OWNERS_MAX: usize = 8;
 /// The presence goes last, because it shows the next process that leases are left.
-const CLASSES: [&str; 3] = ["seat", "worker", "node"];
+const LEASE_CLASSES: [&str; 3] = ["seat", "worker", "node"];
 
 /// The processes that have held one lock.
 #[derive(Serialize, Deserialize)]
-struct Note {
+struct LockOwners {
     /// The boot, the device and the inode. A copy of the directory differs in one of them.
     lock: (String, u64, u64),
     owners: Vec<String>,
@@ -31,10 +35,10 @@ pub(super) async fn release(env: &Env, plane: &Plane, database: &Path) {
     let path = database.to_owned();
     let owner = on!(plane, store => store.owner().to_owned());
     super::supervised::tell_owner(&owner);
-    let released = match tasks::blocking(move || succeed(&path, owner)).await {
+    let released = match tasks::blocking(move || record_owner(&path, owner)).await {
         Ok(ended) if ended.is_empty() => return,
         Ok(ended) => election::wait(env, release_of(plane, &ended)).await.map_err(|error| error.to_string()),
-        // Only Linux names its boot.
+        // Only Linux has a boot id.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
         Err(error) => Err(error.to_string()),
     };
@@ -47,7 +51,7 @@ pub(super) async fn release_of(plane: &Plane, ended: &[String]) -> Result<(), en
     let presence = on!(plane, store => store.holder(&format!("node:{}", store.node())).await)?;
     let Some(process) = presence.map(|lease| lease.owner).filter(|owner| ended.contains(owner)) else { return Ok(()) };
     let mut leases = 0;
-    for class in CLASSES {
+    for class in LEASE_CLASSES {
         leases += on!(plane, store => store.release_ended(class, &process).await)?;
     }
     tracing::info!(process, leases, "earlier_leases_released");
@@ -55,15 +59,15 @@ pub(super) async fn release_of(plane: &Plane, ended: &[String]) -> Result<(), en
 }
 
 /// Adds this process to the note beside the database. Returns those that have provably ended.
-fn succeed(database: &Path, owner: String) -> io::Result<Vec<String>> {
+fn record_owner(database: &Path, owner: String) -> io::Result<Vec<String>> {
     let path = database.with_added_extension("owners");
     let file = fs::metadata(database.with_added_extension("lock"))?;
     let lock = (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, file.dev(), file.ino());
     // A note that is missing or cut off proves nothing.
-    let note = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<Note>(&bytes).ok());
+    let note = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<LockOwners>(&bytes).ok());
     let ended = note.filter(|note| note.lock == lock).map(|note| note.owners).unwrap_or_default();
     let owners = [owner].into_iter().chain(ended.iter().cloned()).take(OWNERS_MAX).collect();
-    fs::write(path, serde_json::to_vec(&Note { lock, owners })?)?;
+    fs::write(path, serde_json::to_vec(&LockOwners { lock, owners })?)?;
     Ok(ended)
 }
 
@@ -76,7 +80,7 @@ mod tests {
     fn note_proves_an_end_only_beside_its_own_lock() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
-        let start = |database: &str, owner: &str| succeed(&path(database), owner.to_owned()).unwrap().join(" ");
+        let start = |database: &str, owner: &str| record_owner(&path(database), owner.to_owned()).unwrap().join(" ");
         fs::write(path("db.lock"), "").unwrap();
         assert_eq!([start("db", "a"), start("db", "b"), start("db", "c")], ["", "a", "b a"]);
         for end in ["lock", "owners"] {

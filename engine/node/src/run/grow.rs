@@ -1,7 +1,7 @@
 //! How the records of a node that ran alone reach its new cluster.
 //!
-//! The node exports them, moves its old data aside, joins, and imports them. The other nodes wait meanwhile. The next start
-//! continues after a crash at any step: see `docs/internals/cluster.md`.
+//! The node exports them, moves its old data aside, joins, and imports them. The other nodes wait meanwhile. The next
+//! start continues after a crash at any step: see `docs/internals/cluster.md`.
 //!
 //! Uses [`crate::cluster::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
 
@@ -14,29 +14,30 @@ use engine::broker::{BrokerError, Joining, LoneData, Membership, NodeBroker, Nod
 use engine::tasks;
 use futures_util::future::{TryFutureExt, join, join_all};
 
-use super::join::Fleet;
-use super::{RunError, wait_for};
+use super::join::FleetJoiner;
+use super::{RunError, report_waiting_for};
 use crate::cluster::backup::{self, Site};
 use crate::http::Api;
 use crate::plane::Plane;
 
 /// The subdirectory of the broker's directory with the export, until the cluster has it.
-const EXPORT: &str = "growing";
+const EXPORT_DIRECTORY: &str = "growing";
 
 /// The first time limit of a roll call, and how much longer each further one may take.
-const CALL_STEP: Duration = Duration::from_millis(250);
-const CALL_MAX: Duration = Duration::from_secs(2);
+const ROLL_CALL_TIMEOUT_STEP: Duration = Duration::from_millis(250);
+const ROLL_CALL_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
-impl Fleet<'_> {
-    /// Exports the records of a lone node that now has a cluster. Returns the export that the cluster still lacks, if any.
+impl FleetJoiner<'_> {
+    /// Exports the records of a lone node that now has a cluster.
+    /// Returns the export that the cluster still lacks, if any.
     pub(super) async fn pack(&self, settings: &NodeSettings, api: &Api) -> Result<Option<PathBuf>, RunError> {
         let (Some(directory), Some(_)) = (&settings.directory, &settings.cluster) else { return Ok(None) };
-        let export = directory.join(EXPORT);
+        let export = directory.join(EXPORT_DIRECTORY);
         if let Some(data) = LoneData::find(settings).await? {
             if let Some(alone) = data.settings() {
                 let server = self.start(alone.clone(), Joining::default(), api).await?;
                 let plane = self.connect(server.access(), None, api).await?;
-                wait_for(api, "the export of the records that it kept alone");
+                report_waiting_for(api, "the export of the records that it kept alone");
                 let site = self.site(plane);
                 let mut retry = Backoff::default();
                 loop {
@@ -74,8 +75,8 @@ impl Fleet<'_> {
         Ok(Some(export))
     }
 
-    /// Waits until the node may open the buckets: no other member brings records, and the cluster is complete or in use.
-    /// `export` has this node's own records.
+    /// Waits until the node may open the buckets: no other member brings records, and the cluster is complete or in
+    /// use. `export` has this node's own records.
     pub(super) async fn await_members(
         &self,
         brokers: &Membership,
@@ -84,7 +85,7 @@ impl Fleet<'_> {
         api: &Api,
     ) -> Result<(), RunError> {
         let began = self.env.now();
-        let mut within = CALL_STEP;
+        let mut within = ROLL_CALL_TIMEOUT_STEP;
         let mut told = String::new();
         let others: Vec<&str> = members.iter().map(String::as_str).filter(|member| *member != self.node).collect();
         loop {
@@ -101,7 +102,7 @@ impl Fleet<'_> {
             if let Some(export) = export.filter(|_| !bringing.is_empty()) {
                 let why = format!(
                     "{bringing} also ran alone, and a cluster takes the records of one node. On each node whose records you \
-                     do not need, delete {EXPORT}/ in its stream.store_dir. Then start the nodes again"
+                     do not need, delete {EXPORT_DIRECTORY}/ in its stream.store_dir. Then start the nodes again"
                 );
                 return Err(failed(export.parent().unwrap_or(export), &why));
             }
@@ -118,14 +119,14 @@ impl Fleet<'_> {
             if self.deadline.is_over() {
                 return Err(RunError::Away { waited, last });
             }
-            wait_for(api, &format!("the fleet's broker: {last}"));
+            report_waiting_for(api, &format!("the fleet's broker: {last}"));
             // Routes take a moment after every start.
-            if within == CALL_MAX && last != told {
+            if within == ROLL_CALL_TIMEOUT_MAX && last != told {
                 tracing::warn!(error = last, waited_s = waited.as_secs(), "waiting_for_the_broker");
                 told = last;
             }
-            within = (within + CALL_STEP).min(CALL_MAX);
-            self.env.sleep(CALL_STEP).await;
+            within = (within + ROLL_CALL_TIMEOUT_STEP).min(ROLL_CALL_TIMEOUT_MAX);
+            self.env.sleep(ROLL_CALL_TIMEOUT_STEP).await;
             // The import needs this node's broker.
             if !bringing.is_empty() {
                 self.deadline.exclude_since(asked);
@@ -145,7 +146,7 @@ impl Fleet<'_> {
         let site = self.site(plane);
         let mut retry = Backoff::default();
         let aside = directory.join(LoneData::ASIDE);
-        wait_for(api, "the import of the records that it kept alone");
+        report_waiting_for(api, "the import of the records that it kept alone");
         loop {
             let imported = backup::leases::import(&site, export).and_then(|()| backup::import(&site, export));
             let Err(error) = self.deadline.excluding(Box::pin(imported)).await else { break };
@@ -163,7 +164,7 @@ impl Fleet<'_> {
             retry.wait(self.env).await;
         }
         // The rename ends the growth. A half-deleted export would look like a damaged one.
-        let done = aside.join(EXPORT);
+        let done = aside.join(EXPORT_DIRECTORY);
         let ended = fs::create_dir_all(&aside).and_then(|()| fs::rename(export, &done));
         ended.and_then(|()| fs::File::open(directory)?.sync_all()).map_err(|error| failed(directory, &error))?;
         server.data_delivered();
@@ -179,7 +180,7 @@ impl Fleet<'_> {
 /// Replaces the advice to use another directory, if this one has records that no cluster has yet.
 pub(super) fn name_unfinished(error: RunError) -> RunError {
     match &error {
-        RunError::Broker(BrokerError::OtherOwner { path, written, asked }) if path.join(EXPORT).is_dir() => {
+        RunError::Broker(BrokerError::OtherOwner { path, written, asked }) if path.join(EXPORT_DIRECTORY).is_dir() => {
             let why = format!(
                 "it began to join as {written}, and is now {asked}. Undo that change of the node file, or set \
                  stream.store_dir to {}, which has the records",

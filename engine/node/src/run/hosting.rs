@@ -1,6 +1,7 @@
-//! The role `seats`: the seat host, its watchdog, and its answers to other nodes.
+//! The role `seats`: starts and stops the seat host, its watchdog, and two small tasks beside it.
 //!
-//! Uses [`crate::seats`] and `seat`. Tests: in this file, and `engine/node/tests/node/run/seats.rs`.
+//! Uses [`crate::seats`], and `seat` for the work on each seat. Tests: in this file, and
+//! `engine/node/tests/node/run/seats.rs`.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -10,104 +11,142 @@ use coordproto::placement::Node;
 use engine::tasks::{self, Task};
 use tokio::sync::watch;
 
-use super::boot::Booted;
-use super::presence::About;
+use super::boot::BootedNode;
+use super::presence::PresenceSources;
 use super::seat;
 use crate::control::{Control, Dependencies};
 use crate::http::{Api, SeatHost};
 use crate::mcp::Servers;
 use crate::observe::activity::Activity;
+use crate::observe::faults::Faults;
 use crate::observe::waits::holder;
 use crate::plane::on;
 use crate::seats::watchdog::{Beat, Watchdog};
 use crate::seats::{self, Host};
 
-pub(super) struct Hosting {
+/// The running parts of the role `seats`.
+pub(super) struct SeatsRole {
     watchdog: Watchdog,
-    seats: seats::Handle,
-    host: Task<()>,
-    _tasks: [Task<()>; 2],
+    host: seats::Handle,
+    host_task: Task<()>,
+    _wait_queries: Task<()>,
+    _read_faults: Task<()>,
 }
 
-impl Hosting {
-    /// Starts the host, and adds its state to what the node says about itself.
+impl SeatsRole {
+    /// Starts the seat host, and adds its state to the sources of the node's presence.
+    ///
+    /// # Errors
+    /// The system cannot create the watchdog's thread.
     pub(super) fn start(
-        Booted { node, about, deps: Dependencies { env, plane, runtime, .. }, .. }: &Booted,
-        control: Control,
+        booted: &BootedNode,
+        control: &Control,
         api: &Api,
-        servers: Servers,
+        mcp_servers: Servers,
         draining: watch::Receiver<bool>,
-        says: &mut About,
-    ) -> io::Result<Hosting> {
-        let seats = seats::Handle::default();
+        presence: &mut PresenceSources,
+    ) -> io::Result<SeatsRole> {
+        let Dependencies { env, plane, .. } = &booted.deps;
+        let host = seats::Handle::default();
         let activity = Activity::new(env.clone());
         let beat = Beat::new(env.clone());
-        let status = seats.status();
-        let turns = activity.turns();
-        let waits = api.waits();
-        let most = about.max_concurrent as usize;
-        says.servers = Some(servers.rows());
-        says.status = Some(status.clone());
-        says.turns = Some(turns.clone());
-        says.waits = Some(waits.clone());
-        says.waits_changed = Some(waits.changes());
-        says.activity = Some(activity.clone());
-        api.watch_seats(SeatHost { host: seats.clone(), beat: beat.clone(), activity: activity.clone() });
-        let options = seats::Options {
-            about: Node {
-                roles: about.roles.iter().cloned().collect(),
-                labels: about.labels.clone(),
-                ..Node::default()
-            },
-            worker: seat::worker(&control, servers, most, activity, &seats, api),
-            turn_within: Duration::from_secs(about.drain_seconds),
-        };
-        let faults = api.faults().clone();
-        let held_back =
-            move || held_back(*status.borrow(), *draining.borrow(), faults.alone_cannot_read(), *turns.borrow(), most);
-        let answering = tasks::spawn(holder::answer(waits.clone(), plane.broadcast().clone(), node.clone(), held_back));
+        presence.add_seats(&host, &mcp_servers, &activity, api.waits());
+        api.watch_seats(SeatHost { host: host.clone(), beat: beat.clone(), activity: activity.clone() });
+
+        let max_concurrent = booted.node_settings.max_concurrent as usize;
+        let running_turns = activity.turns();
+        let worker = seat::worker(control, mcp_servers, max_concurrent, activity, &host, api);
+        let wait_queries = spawn_wait_queries(booted, api, host.status(), draining, running_turns);
         let watchdog = Watchdog::start(beat.clone(), on!(plane, store => store.lease_ttl()))?;
-        let deps = seats::Dependencies { env: env.clone(), runtime: runtime.clone(), posture: control.watch(), beat };
-        let mut company = runtime.watch();
-        let mut present = api.presence().subscribe();
-        let handle = seats.clone();
-        let may_start = async move {
-            control.polled().await;
-            // Without a company or a presence, this node would take a share that it cannot work.
-            drop(company.wait_for(Option::is_some).await);
-            drop(present.wait_for(|present| *present).await);
-        };
-        let host = on!(plane, store => tasks::spawn(Host::new(store.clone(), deps, options, handle).run(may_start)));
-        let faults = api.faults().clone();
-        let mut changes = api.faults().watch();
-        let cannot_read = seats.cannot_read.clone();
-        let following = tasks::spawn(async move {
-            while changes.changed().await.is_ok() {
-                cannot_read.store(faults.alone_cannot_read(), Ordering::Relaxed);
-            }
-        });
-        Ok(Hosting { watchdog, seats, host, _tasks: [answering, following] })
+        let host_task = spawn_host(booted, control.clone(), api, host.clone(), worker, beat);
+        let read_faults = spawn_read_faults(api.faults().clone(), &host);
+        Ok(SeatsRole { watchdog, host, host_task, _wait_queries: wait_queries, _read_faults: read_faults })
     }
 
     /// Gives up every seat, after its running turn.
     pub(super) async fn stop(self) {
         drop(self.watchdog);
-        self.seats.drain();
-        self.host.join().await;
+        self.host.drain();
+        self.host_task.join().await;
     }
 }
 
-/// Why a node starts no turn now.
-fn held_back(
+fn spawn_host(
+    booted: &BootedNode,
+    control: Control,
+    api: &Api,
+    handle: seats::Handle,
+    worker: seats::Worker,
+    beat: Beat,
+) -> Task<()> {
+    let Dependencies { env, plane, runtime, .. } = &booted.deps;
+    let settings = &booted.node_settings;
+    let options = seats::Options {
+        about: Node {
+            roles: settings.roles.iter().cloned().collect(),
+            labels: settings.labels.clone(),
+            ..Node::default()
+        },
+        worker,
+        turn_within: Duration::from_secs(settings.drain_seconds),
+    };
+    let deps = seats::Dependencies { env: env.clone(), runtime: runtime.clone(), posture: control.watch(), beat };
+    let mut company = runtime.watch();
+    let mut present = api.presence().subscribe();
+    let may_start = async move {
+        control.polled().await;
+        // Without a company or a presence, this node would take a share of the seats that it cannot work.
+        drop(company.wait_for(Option::is_some).await);
+        drop(present.wait_for(|present| *present).await);
+    };
+    on!(plane, store => tasks::spawn(Host::new(store.clone(), deps, options, handle).run(may_start)))
+}
+
+/// Answers other nodes that ask why one of this node's seats waits.
+fn spawn_wait_queries(
+    booted: &BootedNode,
+    api: &Api,
+    status: watch::Receiver<seats::Status>,
+    draining: watch::Receiver<bool>,
+    running_turns: watch::Receiver<usize>,
+) -> Task<()> {
+    let faults = api.faults().clone();
+    let max_concurrent = booted.node_settings.max_concurrent as usize;
+    let reason = move || {
+        why_no_turn_starts(
+            *status.borrow(),
+            *draining.borrow(),
+            faults.alone_cannot_read(),
+            *running_turns.borrow(),
+            max_concurrent,
+        )
+    };
+    let broadcast = booted.deps.plane.broadcast().clone();
+    tasks::spawn(holder::answer(api.waits().clone(), broadcast, booted.node.clone(), reason))
+}
+
+/// Tells the host whether this node alone cannot read the store. The host then gives up its seats.
+fn spawn_read_faults(faults: Faults, host: &seats::Handle) -> Task<()> {
+    let mut fault_changes = faults.watch();
+    let cannot_read = host.cannot_read.clone();
+    tasks::spawn(async move {
+        while fault_changes.changed().await.is_ok() {
+            cannot_read.store(faults.alone_cannot_read(), Ordering::Relaxed);
+        }
+    })
+}
+
+/// Why this node starts no turn of any seat now. `None` if it does start turns.
+fn why_no_turn_starts(
     host: seats::Status,
-    drains: bool,
+    is_draining: bool,
     cannot_read: bool,
     turns: usize,
     max_concurrent: usize,
 ) -> Option<String> {
     if !host.posture.admits_work() {
         Some(format!("it cannot apply the company, and has the posture {}", host.posture.name()))
-    } else if drains {
+    } else if is_draining {
         Some("it stops".to_owned())
     } else if cannot_read {
         Some("it cannot read the store".to_owned())
@@ -125,8 +164,8 @@ mod tests {
     #[test]
     fn withdrawn_node_names_its_cause() {
         let host = seats::Status { seats: 0, withdrawn: true, posture: coordproto::posture::Posture::Serve };
-        assert_eq!(held_back(host, true, false, 0, 4).as_deref(), Some("it stops"));
-        assert_eq!(held_back(host, false, true, 0, 4).as_deref(), Some("it cannot read the store"));
-        assert!(held_back(host, false, false, 0, 4).is_some_and(|why| why.contains("earlier process")));
+        assert_eq!(why_no_turn_starts(host, true, false, 0, 4).as_deref(), Some("it stops"));
+        assert_eq!(why_no_turn_starts(host, false, true, 0, 4).as_deref(), Some("it cannot read the store"));
+        assert!(why_no_turn_starts(host, false, false, 0, 4).is_some_and(|why| why.contains("earlier process")));
     }
 }

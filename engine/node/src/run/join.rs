@@ -12,18 +12,19 @@ use engine::store::memory::Memory;
 use engine::{Coordination, coordination};
 
 use super::deadline::BootDeadline;
-use super::{RETRY_MAX, RunError, grow, wait_for};
+use super::{RETRY_DELAY_MAX, RunError, grow, report_waiting_for};
 use crate::cluster::monitor::Monitor;
 use crate::config::Broker;
 use crate::http::Api;
 use crate::plane::Plane;
 use crate::seal::Keyring;
 
-/// The replicas that a node of an embedded cluster demands at most. [`crate::cluster::members`] adds further ones while it runs.
+/// The replicas that a node of an embedded cluster demands at most.
+/// [`crate::cluster::members`] adds further ones while it runs.
 const REPLICAS_AT_START: u8 = 3;
 
-/// How this node joins its fleet.
-pub(crate) struct Fleet<'a> {
+/// What a node needs to start its broker and to open the fleet's store.
+pub(crate) struct FleetJoiner<'a> {
     pub(super) env: &'a Env,
     pub(super) node: &'a str,
     pub(super) replicas: Option<u8>,
@@ -34,7 +35,7 @@ pub(crate) struct Fleet<'a> {
     pub(super) deadline: &'a BootDeadline,
 }
 
-impl Fleet<'_> {
+impl FleetJoiner<'_> {
     /// Starts the node's own broker if it has one, and opens the fleet's buckets.
     pub(super) async fn join(&self, broker: Broker, api: &Api) -> Result<(Option<NodeBroker>, Plane), RunError> {
         let members = broker.members(self.node);
@@ -72,7 +73,7 @@ impl Fleet<'_> {
         api.certificates().set_broker(server.certificates());
         let mut replicas = self.replicas;
         if in_cluster {
-            wait_for(api, "the fleet's broker");
+            report_waiting_for(api, "the fleet's broker");
             Box::pin(self.await_members(&server.membership(), &members, export.as_deref(), api)).await?;
             replicas = replicas.map(|replicas| if replicas == 5 { REPLICAS_AT_START } else { replicas });
         }
@@ -90,7 +91,7 @@ impl Fleet<'_> {
         joining: Joining,
         api: &Api,
     ) -> Result<NodeBroker, RunError> {
-        wait_for(api, "its broker to start");
+        report_waiting_for(api, "its broker to start");
         let began = self.env.now();
         let start = Box::pin(self.monitor.start_broker(&settings, &joining));
         let away = |_| RunError::Away {
@@ -106,20 +107,22 @@ impl Fleet<'_> {
             let connect = engine::connect_to(access.clone()).node(self.node).lease_ttl(self.lease_ttl);
             replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await
         };
-        wait_for(api, "the fleet's broker");
-        let coordination = self.retry(connect, |error| wait_for(api, &format!("the fleet's broker: {error}"))).await?;
+        report_waiting_for(api, "the fleet's broker");
+        let coordination =
+            self.retry(connect, |error| report_waiting_for(api, &format!("the fleet's broker: {error}"))).await?;
         crate::support::test_clock::follow(coordination.buckets()[0].1.env());
         Ok(coordination.into())
     }
 
-    /// Connects again while the broker is away, until the time is over.
+    /// Retries `connect` while the broker is unreachable, until the boot deadline.
+    /// It calls `on_retry` before each wait.
     pub(crate) async fn retry<T>(
         &self,
         mut connect: impl AsyncFnMut() -> Result<T, engine::Error>,
-        waits: impl Fn(&engine::Error),
+        on_retry: impl Fn(&engine::Error),
     ) -> Result<T, RunError> {
         let began = self.env.now();
-        let mut retry = Backoff::new(Duration::from_millis(250), RETRY_MAX);
+        let mut retry = Backoff::new(Duration::from_millis(250), RETRY_DELAY_MAX);
         loop {
             match connect().await {
                 Ok(connected) => return Ok(connected),
@@ -130,7 +133,7 @@ impl Fleet<'_> {
                         return Err(RunError::Away { waited, last: error.to_string() });
                     }
                     tracing::warn!(%error, waited_s = waited.as_secs(), "waiting_for_the_broker");
-                    waits(&error);
+                    on_retry(&error);
                 }
             }
             retry.wait(self.env).await;
@@ -156,7 +159,7 @@ mod tests {
             lease_ttl: Duration::from_secs(45),
             faults: crate::observe::faults::Faults::new(env.clone()),
         });
-        let fleet = Fleet {
+        let fleet = FleetJoiner {
             env: &env,
             node: "n1",
             replicas: None,
@@ -169,14 +172,14 @@ mod tests {
         let away = async || Err::<(), _>(Unknown::settled("open", "leases", Cause::Timeout).into());
         let error = fleet.retry(away, |_| {}).await.unwrap_err();
         assert!(matches!(&error, RunError::Away { waited, .. } if *waited >= BOOT_WITHIN), "{error}");
-        assert!(env.now().since(began) < BOOT_WITHIN + 2 * RETRY_MAX);
+        assert!(env.now().since(began) < BOOT_WITHIN + 2 * RETRY_DELAY_MAX);
 
         let mut attempts = 0;
         let later = async || {
             attempts += 1;
             if attempts < 5 { away().await } else { Ok(()) }
         };
-        let fleet = Fleet { deadline: &BootDeadline::new(&env), ..fleet };
+        let fleet = FleetJoiner { deadline: &BootDeadline::new(&env), ..fleet };
         assert!(fleet.retry(later, |_| {}).await.is_ok());
     }
 }

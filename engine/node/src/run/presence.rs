@@ -1,6 +1,9 @@
-//! The node's record in the fleet's list of nodes.
+//! The node's presence: its record in the fleet's list of nodes.
 //!
-//! Uses a lease of [`engine::Coordination`]. Every value is read from memory, so none is late. Tests: in this file.
+//! The presence is a lease whose metadata describes the node. One task holds the lease, and rewrites the metadata when
+//! a source changes. All sources are in memory, so none can delay a write.
+//!
+//! Uses [`engine::Coordination::announce`]. Tests: in this file.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -13,85 +16,110 @@ use coordproto::{company, events, node_file};
 use engine::env::{Env, Instant};
 use engine::lease::LeaseView;
 use engine::store::Store;
+use engine::tasks::{self, Task};
 use engine::{Acquire, Coordination, Lease};
+use futures_util::FutureExt;
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
-use super::RETRY_MAX;
+use super::RETRY_DELAY_MAX;
+use super::boot::BootedNode;
 use crate::api::fleet::ServerView;
 use crate::config::{Broker, Settings};
-use crate::mcp::{Rows, summary};
+use crate::control::Control;
+use crate::http::Api;
+use crate::mcp::{Rows, Servers, summary};
 use crate::observe::activity::Activity;
 use crate::observe::faults;
 use crate::observe::waits::Waits;
+use crate::plane::on;
 use crate::seal::Keyring;
 use crate::seats;
 use crate::support::race::unless;
 
 /// How long the release of the presence may take. Without it, the presence ends after a lease TTL.
-const RELEASE_WITHIN: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The least time between two changes of what a node says about itself.
-const DESCRIBE_EVERY: Duration = Duration::from_secs(1);
+/// The least time between two writes of the presence.
+const WRITE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// How often the number of turns is brought up to date. It changes too often to be written each time.
-const COUNT_EVERY: Duration = Duration::from_secs(15);
+/// How often the node updates its number of turns, which changes too often to write each change.
+const TURN_COUNT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The least time between two writes for the waits of its seats. A failing provider changes them with each attempt.
-const WAITS_EVERY: Duration = Duration::from_secs(5);
+const WAITS_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
-/// What a node says about itself in the fleet's list of nodes.
+/// The task that keeps the node in the fleet's list of nodes.
+pub(super) struct PresenceTask {
+    /// Dropping it asks the task to release the lease and end.
+    leave_signal: oneshot::Sender<()>,
+    task: Task<()>,
+}
+
+impl PresenceTask {
+    pub(super) fn start(booted: &BootedNode, api: &Api, sources: PresenceSources) -> PresenceTask {
+        let env = booted.deps.env.clone();
+        let (leave_signal, leave) = oneshot::channel();
+        let stay =
+            on!(&booted.deps.plane, store => stay_present(env, store.clone(), sources, api.presence(), leave).boxed());
+        PresenceTask { leave_signal, task: tasks::spawn(stay) }
+    }
+
+    /// Takes the node out of the list.
+    pub(super) async fn stop(self) {
+        drop(self.leave_signal);
+        self.task.join().await;
+    }
+}
+
+/// Where the fields of the presence come from. A source that is `None` leaves its fields out.
 #[derive(Default)]
-pub(crate) struct About {
-    /// What never changes.
-    pub(crate) node: Presence,
-    /// How its MCP servers stand. `None` on a node that starts none.
+pub(crate) struct PresenceSources {
+    /// The fields that never change.
+    pub(crate) fixed: Presence,
+    /// The states of the MCP servers. `None` on a node without seats, as are the turns, the activity and the waits.
     pub(crate) servers: Option<watch::Receiver<Rows>>,
-    /// What its seat host says. `None` on a node without one.
+    /// The status of the seat host.
     pub(crate) status: Option<watch::Receiver<seats::Status>>,
-    /// The node's posture.
     pub(crate) posture: Option<watch::Receiver<Decision>>,
-    /// Whether the node stops.
     pub(crate) draining: Option<watch::Receiver<bool>>,
-    /// How many turns run. `None` on a node without seats.
+    /// The number of running turns.
     pub(crate) turns: Option<watch::Receiver<usize>>,
-    /// Counts the completed turns. `None` on a node without seats.
+    /// Counts the completed turns.
     pub(crate) activity: Option<Activity>,
-    /// Why its seats wait, and the signal of their changes. `None` on a node without seats.
+    /// Why the node's seats wait.
     pub(crate) waits: Option<Waits>,
     pub(crate) waits_changed: Option<watch::Receiver<()>>,
-    /// When the next change of the waits may be written.
-    pub(crate) waits_at: Option<Instant>,
-    /// The node's keys, and the signal of a new one.
+    /// The earliest time at which a change of the waits causes another write.
+    pub(crate) next_waits_write: Option<Instant>,
     pub(crate) keyring: Option<Keyring>,
     pub(crate) keys_changed: Option<watch::Receiver<()>>,
-    /// The faults that it knows of.
     pub(crate) faults: Option<watch::Receiver<Vec<Fault>>>,
-    /// All of that, as it was read last.
-    pub(crate) known: Presence,
+    /// The last result of [`PresenceSources::read`].
+    pub(crate) last_read: Presence,
 }
 
 /// A presence with the node's cluster and addresses.
-pub(super) fn located(Settings { node, broker, api, .. }: &Settings) -> Presence {
-    let mut about = Presence::default();
-    let mut own = None;
+pub(super) fn with_addresses(Settings { node, broker, api, .. }: &Settings) -> Presence {
+    let mut presence = Presence::default();
+    let mut listed_host = None;
     let machine = crate::config::host_name();
     let machine = machine.as_deref();
-    about.client = broker.is_of_client_node().then_some(true);
+    presence.client = broker.is_of_client_node().then_some(true);
     if let Broker::Embedded(settings) = broker
         && let Some(cluster) = &settings.cluster
     {
         let listed = cluster.peers.get(node);
-        own = listed.and_then(|listed| listed.rsplit_once(':')).map(|(host, _)| host);
-        let listens = || address(&cluster.listen.ip().to_string(), cluster.listen.port(), machine);
-        about.cluster = Some(cluster.name.clone());
-        about.broker_address = Some(listed.cloned().unwrap_or_else(listens));
+        listed_host = listed.and_then(|listed| listed.rsplit_once(':')).map(|(host, _)| host);
+        let listen_address = || address(&cluster.listen.ip().to_string(), cluster.listen.port(), machine);
+        presence.cluster = Some(cluster.name.clone());
+        presence.broker_address = Some(listed.cloned().unwrap_or_else(listen_address));
     }
-    about.api_address = api.as_ref().map(|api| address(&api.host, api.port, own.or(machine)));
-    about
+    presence.api_address = api.as_ref().map(|api| address(&api.host, api.port, listed_host.or(machine)));
+    presence
 }
 
-/// The address of a listener. `0.0.0.0` tells no node from another, so the node's `own` host replaces it.
+/// The address of a listener. `0.0.0.0` would be the same on all nodes, so the node's `own` host replaces it.
 fn address(host: &str, port: u16, own: Option<&str>) -> String {
     match (host.parse::<IpAddr>(), own) {
         (Ok(ip), Some(own)) if ip.is_unspecified() => format!("{own}:{port}"),
@@ -100,116 +128,154 @@ fn address(host: &str, port: u16, own: Option<&str>) -> String {
     }
 }
 
-/// What a node that starts now says about itself for as long as it runs.
-pub(super) fn announced(
-    mut about: Presence,
+/// Adds the other fields that stay the same for as long as this process runs.
+pub(super) fn with_fixed_fields(
+    mut presence: Presence,
     env: &Env,
     file: &node_file::Node,
     brokers: &[String],
     replicas: Option<u8>,
 ) -> Presence {
-    about.roles = Some(file.roles.clone());
-    about.labels = Some(file.labels.clone());
-    about.max_concurrent = Some(file.max_concurrent);
-    about.started_at = Some(env.wall());
-    about.version = Some(env!("CARGO_PKG_VERSION").to_owned());
-    about.binds = Some(true);
-    about.company_version = Some(company::VERSION);
-    about.event_protocol = Some(events::PROTOCOL);
-    about.brokers = Some(brokers.iter().cloned().collect());
-    about.replicas = replicas;
-    about
+    presence.roles = Some(file.roles.clone());
+    presence.labels = Some(file.labels.clone());
+    presence.max_concurrent = Some(file.max_concurrent);
+    presence.started_at = Some(env.wall());
+    presence.version = Some(env!("CARGO_PKG_VERSION").to_owned());
+    presence.binds = Some(true);
+    presence.company_version = Some(company::VERSION);
+    presence.event_protocol = Some(events::PROTOCOL);
+    presence.brokers = Some(brokers.iter().cloned().collect());
+    presence.replicas = replicas;
+    presence
 }
 
-impl About {
-    fn now(&mut self) -> Presence {
-        let mut about = self.node.clone();
+impl PresenceSources {
+    /// The sources that every node has.
+    pub(super) fn new(
+        booted: &BootedNode,
+        control: &Control,
+        api: &Api,
+        draining: watch::Receiver<bool>,
+    ) -> PresenceSources {
+        let keyring = &booted.deps.keyring;
+        PresenceSources {
+            fixed: booted.fixed_presence.clone(),
+            posture: Some(control.watch()),
+            draining: Some(draining),
+            keyring: Some(keyring.clone()),
+            keys_changed: Some(keyring.changes()),
+            faults: Some(api.faults().watch()),
+            ..PresenceSources::default()
+        }
+    }
+
+    /// Adds the sources of the role `seats`.
+    pub(super) fn add_seats(
+        &mut self,
+        host: &seats::Handle,
+        mcp_servers: &Servers,
+        activity: &Activity,
+        waits: &Waits,
+    ) {
+        self.servers = Some(mcp_servers.rows());
+        self.status = Some(host.status());
+        self.turns = Some(activity.turns());
+        self.waits = Some(waits.clone());
+        self.waits_changed = Some(waits.changes());
+        self.activity = Some(activity.clone());
+    }
+
+    /// Reads all sources, and marks their changes as seen.
+    fn read(&mut self) -> Presence {
+        let mut presence = self.fixed.clone();
         if let Some(servers) = &mut self.servers {
-            about.mcp = Some(summary(&servers.borrow_and_update()).into_iter().map(ServerView::said).collect());
+            presence.mcp = Some(summary(&servers.borrow_and_update()).into_iter().map(ServerView::said).collect());
         }
         if let Some(status) = &mut self.status {
             let seats::Status { seats, withdrawn, .. } = *status.borrow_and_update();
-            about.seats = Some(seats);
-            about.withdrawn = Some(withdrawn);
-            about.places = Some(true);
+            presence.seats = Some(seats);
+            presence.withdrawn = Some(withdrawn);
+            presence.places = Some(true);
         }
-        about.posture = self.posture.as_mut().map(|posture| posture.borrow_and_update().posture);
-        about.draining = self.draining.as_mut().map(|draining| *draining.borrow_and_update());
-        about.turns = self.turns.as_mut().map(|turns| *turns.borrow_and_update());
-        about.turns_per_minute = self.activity.as_ref().map(Activity::turns_per_minute);
+        presence.posture = self.posture.as_mut().map(|posture| posture.borrow_and_update().posture);
+        presence.draining = self.draining.as_mut().map(|draining| *draining.borrow_and_update());
+        presence.turns = self.turns.as_mut().map(|turns| *turns.borrow_and_update());
+        presence.turns_per_minute = self.activity.as_ref().map(Activity::turns_per_minute);
         if let Some((waits, changed)) = self.waits.as_ref().zip(self.waits_changed.as_mut()) {
             changed.mark_unchanged();
-            about.waits = Some(waits.groups());
+            presence.waits = Some(waits.groups());
         }
         if let Some((keyring, changed)) = self.keyring.as_ref().zip(self.keys_changed.as_mut()) {
             changed.mark_unchanged();
-            about.set_opens(keyring.opens());
+            presence.set_opens(keyring.opens());
         }
-        about.faults = self.faults.as_mut().map(|all| faults::shared(&all.borrow_and_update()));
-        self.known = about.clone();
-        about
+        presence.faults = self.faults.as_mut().map(|all| faults::shared(&all.borrow_and_update()));
+        self.last_read = presence.clone();
+        presence
     }
 
-    /// Whether it differs from what [`now`](About::now) returned last.
-    fn differs(&mut self) -> bool {
-        std::mem::take(&mut self.known) != self.now()
+    /// Reads all sources, and returns whether the presence differs from the last read.
+    fn has_changed(&mut self) -> bool {
+        std::mem::take(&mut self.last_read) != self.read()
     }
 
-    /// As [`now`](About::now), in the form for the store.
-    fn stored(&mut self) -> Value {
-        let mut about = self.now();
-        self.keyring.iter().for_each(|keyring| keyring.seal_presence(&mut about));
-        about.meta()
+    /// Reads all sources, and returns the metadata for the lease.
+    fn read_as_metadata(&mut self) -> Value {
+        let mut presence = self.read();
+        if let Some(keyring) = &self.keyring {
+            keyring.seal_presence(&mut presence);
+        }
+        presence.meta()
     }
 
-    /// Waits until it may differ from what [`now`](About::now) returned last.
+    /// Waits until the presence may differ from the last read.
     async fn changed(&mut self, env: &Env) {
         let turns = async {
-            env.sleep(COUNT_EVERY).await;
-            // A rate falls without a signal.
-            if matches!(self.known.turns_per_minute, None | Some(0)) {
-                change(&mut self.turns).await;
+            env.sleep(TURN_COUNT_INTERVAL).await;
+            // A rate above zero falls with time alone, so it is read again without a change.
+            if matches!(self.last_read.turns_per_minute, None | Some(0)) {
+                next_change(&mut self.turns).await;
             }
         };
         let waits = async {
-            if let Some(at) = self.waits_at {
+            if let Some(at) = self.next_waits_write {
                 env.sleep_until(at).await;
             }
-            change(&mut self.waits_changed).await;
-            self.waits_at = Some(env.now() + WAITS_EVERY);
+            next_change(&mut self.waits_changed).await;
+            self.next_waits_write = Some(env.now() + WAITS_INTERVAL_MIN);
         };
         tokio::select! {
-            () = change(&mut self.servers) => {}
-            () = change(&mut self.status) => {}
-            () = change(&mut self.draining) => {}
-            () = change(&mut self.posture) => {}
-            () = change(&mut self.keys_changed) => {}
-            () = change(&mut self.faults) => {}
+            () = next_change(&mut self.servers) => {}
+            () = next_change(&mut self.status) => {}
+            () = next_change(&mut self.draining) => {}
+            () = next_change(&mut self.posture) => {}
+            () = next_change(&mut self.keys_changed) => {}
+            () = next_change(&mut self.faults) => {}
             () = turns => {}
             () = waits => {}
         }
     }
 
-    /// Keeps the record of a lease up to date.
-    async fn follow<S: Store>(&mut self, env: &Env, lease: &Lease<S>) {
+    /// Rewrites the metadata of the lease after each change. It never returns.
+    async fn write_changes<S: Store>(&mut self, env: &Env, lease: &Lease<S>) {
         loop {
             self.changed(env).await;
             // A posture is decided more often than it changes.
-            if !self.differs() {
+            if !self.has_changed() {
                 continue;
             }
-            while let Err(error) = lease.describe(self.stored()).await {
+            while let Err(error) = lease.describe(self.read_as_metadata()).await {
                 tracing::debug!(%error, "presence_not_described");
-                env.sleep(RETRY_MAX).await;
+                env.sleep(RETRY_DELAY_MAX).await;
             }
-            // The servers of a node start together, and one write shows them all.
-            env.sleep(DESCRIBE_EVERY).await;
+            // Changes come in bursts, as when all MCP servers start. One write then covers the rest of the burst.
+            env.sleep(WRITE_INTERVAL_MIN).await;
         }
     }
 }
 
-/// Waits for a change of a value, if it can change.
-async fn change<T>(value: &mut Option<watch::Receiver<T>>) {
+/// Waits for a change of a source. A source that is absent or closed never changes.
+async fn next_change<T>(value: &mut Option<watch::Receiver<T>>) {
     let changed = match value {
         Some(value) => value.changed().await.is_ok(),
         None => false,
@@ -219,26 +285,26 @@ async fn change<T>(value: &mut Option<watch::Receiver<T>>) {
     }
 }
 
-/// Keeps the node in the fleet's list of nodes, until `leave`.
+/// Keeps the node in the fleet's list of nodes until `leave` completes. `present` shows whether it is in the list.
 pub(crate) async fn stay_present<S: Store>(
     env: Env,
     fleet: Coordination<S>,
-    mut about: About,
+    mut sources: PresenceSources,
     present: watch::Sender<bool>,
     leave: oneshot::Receiver<()>,
 ) {
     let mut leave = pin!(leave);
     loop {
-        let Some(lease) = unless(&mut leave, announce(&env, &fleet, &mut about)).await else { return };
+        let Some(lease) = unless(&mut leave, announce(&env, &fleet, &mut sources)).await else { return };
         present.send_replace(true);
         tokio::select! {
             () = lease.lost() => {
                 present.send_replace(false);
                 tracing::warn!("presence_lost");
             }
-            () = about.follow(&env, &lease) => unreachable!("it never ends"),
+            () = sources.write_changes(&env, &lease) => unreachable!("it never ends"),
             _ = &mut leave => {
-                if !matches!(env.within(env.now() + RELEASE_WITHIN, lease.release()).await, Ok(Ok(_))) {
+                if !matches!(env.within(env.now() + RELEASE_TIMEOUT, lease.release()).await, Ok(Ok(_))) {
                     tracing::debug!("presence_not_released");
                 }
                 return;
@@ -247,32 +313,34 @@ pub(crate) async fn stay_present<S: Store>(
     }
 }
 
-async fn announce<S: Store>(env: &Env, fleet: &Coordination<S>, about: &mut About) -> Lease<S> {
-    let mut look_at = env.now();
-    let mut seen = None;
+/// Claims the presence lease, and retries until this process holds it.
+async fn announce<S: Store>(env: &Env, fleet: &Coordination<S>, sources: &mut PresenceSources) -> Lease<S> {
+    let mut next_check = env.now();
+    let mut last_deadline = None;
     loop {
-        match fleet.announce(about.stored()).await {
+        match fleet.announce(sources.read_as_metadata()).await {
             Ok(Acquire::Held(lease)) => {
                 tracing::info!(node = fleet.node(), "presence_announced");
                 return lease;
             }
-            // After a crash, the lease of this node's earlier process has to end first. Only a living process renews it.
+            // Another process holds this node's id. If it has crashed, its lease expires. If the lease's deadline moves
+            // between two checks, that process is alive, and two nodes have one id.
             Ok(Acquire::Refused(by)) => {
-                if env.now() >= look_at
+                if env.now() >= next_check
                     && let Ok(leases) = fleet.list("node").await
                 {
-                    let own = |lease: &LeaseView| lease.resource.name().strip_prefix("node:") == Some(fleet.node());
-                    let deadline = leases.into_iter().find(own).map(|lease| lease.deadline);
-                    if seen.is_some() && deadline > seen {
+                    let is_own = |lease: &LeaseView| lease.resource.name().strip_prefix("node:") == Some(fleet.node());
+                    let deadline = leases.into_iter().find(is_own).map(|lease| lease.deadline);
+                    if last_deadline.is_some() && deadline > last_deadline {
                         tracing::error!(node = fleet.node(), %by, "node_id_in_use");
                     }
-                    look_at = env.now() + fleet.lease_ttl() / 2;
-                    seen = deadline;
+                    next_check = env.now() + fleet.lease_ttl() / 2;
+                    last_deadline = deadline;
                 }
             }
             Err(error) => tracing::warn!(%error, "presence_unknown"),
         }
-        env.sleep(RETRY_MAX / 4 + env.jitter(RETRY_MAX / 4)).await;
+        env.sleep(RETRY_DELAY_MAX / 4 + env.jitter(RETRY_DELAY_MAX / 4)).await;
     }
 }
 
@@ -281,7 +349,6 @@ mod tests {
     use engine::coordination;
     use engine::store::faulty::{Fault, Faulty};
     use engine::store::memory::Memory;
-    use engine::tasks;
 
     use super::*;
 
@@ -295,14 +362,14 @@ mod tests {
     async fn rate_of_turns_falls_to_zero_and_then_wakes_nothing() {
         let env = Env::seeded(1);
         let activity = Activity::new(env.clone());
-        let mut about = About { activity: Some(activity.clone()), ..About::default() };
+        let mut sources = PresenceSources { activity: Some(activity.clone()), ..PresenceSources::default() };
         for _ in 0..200 {
             env.sleep(Duration::from_millis(500)).await;
             activity.complete();
         }
-        let mut rates = vec![about.now().turns_per_minute];
-        while rates.len() < 9 && env.within(env.now() + 9 * COUNT_EVERY, about.changed(&env)).await.is_ok() {
-            rates.push(about.now().turns_per_minute);
+        let mut rates = vec![sources.read().turns_per_minute];
+        while rates.len() < 9 && env.within(env.now() + 9 * TURN_COUNT_INTERVAL, sources.changed(&env)).await.is_ok() {
+            rates.push(sources.read().turns_per_minute);
         }
         assert_eq!(rates, [120, 90, 60, 30, 0].map(Some));
     }
@@ -319,10 +386,10 @@ mod tests {
         };
         let fleet = Coordination::open(env.clone(), &store, options).await.unwrap();
         let servers = watch::Sender::<Rows>::default();
-        let about = About { servers: Some(servers.subscribe()), ..About::default() };
+        let sources = PresenceSources { servers: Some(servers.subscribe()), ..PresenceSources::default() };
         let (leave, left) = oneshot::channel();
         let known = watch::Sender::new(false);
-        let presence = tasks::spawn(stay_present(env.clone(), fleet.clone(), about, known.clone(), left));
+        let presence = tasks::spawn(stay_present(env.clone(), fleet.clone(), sources, known.clone(), left));
         let present = async |count: usize| {
             let by = env.now() + Duration::from_secs(10);
             while fleet.list("node").await.unwrap().len() != count {

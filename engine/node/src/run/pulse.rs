@@ -10,13 +10,13 @@ use engine::env::Env;
 use engine::tasks;
 use sd_notify::NotifyState;
 
-/// The seat host beats once a second, so a younger beat is never late.
+/// The seat host beats once a second, so a lag below this never counts as a stall.
 const LAG_MIN: Duration = Duration::from_secs(2);
 
 /// Sends `WATCHDOG=1` if the manager asks for it. `lag` is the age of the seat host's last beat, if one runs.
 pub(super) async fn run(env: &Env, lag: impl Fn() -> Option<Duration>) -> Infallible {
     match sd_notify::watchdog_enabled() {
-        Some(timeout) => pulse(env, timeout, lag, || super::tell(&[NotifyState::Watchdog])).await,
+        Some(timeout) => pulse(env, timeout, lag, || super::notify_manager(&[NotifyState::Watchdog])).await,
         None => std::future::pending().await,
     }
 }

@@ -1,5 +1,5 @@
-//! Reads certificates, join credentials, tokens and keys again on request. It also notices changed join credentials, and with
-//! `--watch-certificates` changed certificates. A part with a bad file stays as it is.
+//! Reads certificates, join credentials, tokens and keys again on request. It also notices changed join credentials,
+//! and with `--watch-certificates` changed certificates. A part with a bad file stays as it is.
 //!
 //! Uses [`crate::config`] and [`crate::cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
 
@@ -20,32 +20,35 @@ use crate::http::tls::Certificate;
 use crate::plane::ask::json;
 use crate::seal::Keyring;
 
-/// How often the files are compared. A change counts when two polls agree, because a certificate and its key arrive one by one.
+/// How often the files are compared.
+/// A change counts when two polls agree, because a certificate and its key arrive one by one.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// When refused files are tried again. A certificate may not be valid yet, or the broker may be restarting.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Files with their digests at the last poll and at the last reload.
-struct Watched {
+struct WatchedFiles {
     files: Files,
-    /// Whether a change is loaded without a request. An operator may copy certificates to all nodes before any uses them.
+    /// Whether a change is loaded without a request.
+    /// An operator may copy certificates to all nodes before any uses them.
     is_automatic: bool,
     seen: [u8; 32],
     tried: [u8; 32],
     retry_at: Option<Instant>,
 }
 
-/// What the node started with.
-struct Reload {
+/// The settings that the node started with, and the parts that a reload changes.
+struct Reloader {
     env: Env,
     api: Api,
     file: Option<PathBuf>,
     flags: JoinFlags,
-    identity: (String, PathBuf),
+    node: String,
+    database_path: PathBuf,
     lists_tokens: bool,
     keyring: Keyring,
-    of_api: Option<Certificate>,
+    api_certificate: Option<Certificate>,
     fixed: BTreeMap<String, [u8; 32]>,
 }
 
@@ -55,21 +58,22 @@ pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut A
     let mut certificates = additions.certificates.clone();
     // Only the broker's checks know the node's address. The API may share its file, so it comes last.
     certificates.sort_by_key(|files| matches!(files, Files::Api(_)));
-    let reload = Arc::new(Reload {
+    let reload = Arc::new(Reloader {
         env: env.clone(),
         api: api.clone(),
         file,
         flags,
-        identity: (settings.node.clone(), settings.store.clone()),
+        node: settings.node.clone(),
+        database_path: settings.store.clone(),
         lists_tokens: lists_tokens(settings),
         keyring: settings.keyring.clone(),
-        of_api: additions.certificate.clone(),
+        api_certificate: additions.certificate.clone(),
         fixed: additions.fixed.clone(),
     });
     let mut watched = Vec::from_iter(certificates.into_iter().map(|files| {
         let digest = files.digest();
         let is_automatic = watch_certificates || matches!(files, Files::JoinCredentials(_));
-        Watched { files, is_automatic, seen: digest, tried: digest, retry_at: None }
+        WatchedFiles { files, is_automatic, seen: digest, tried: digest, retry_at: None }
     }));
     tasks::spawn(async move {
         loop {
@@ -103,9 +107,9 @@ fn lists_tokens(settings: &Settings) -> bool {
     settings.api.as_ref().is_some_and(|api| api.own_token.is_none())
 }
 
-impl Reload {
+impl Reloader {
     /// Reloads those that have changed, or `all`. Returns the reasons of the refusals.
-    async fn certificates(&self, watched: &mut [Watched], all: bool) -> Vec<String> {
+    async fn certificates(&self, watched: &mut [WatchedFiles], all: bool) -> Vec<String> {
         let now = self.env.now();
         let mut refused = None;
         let mut refusals = Vec::new();
@@ -115,7 +119,7 @@ impl Reload {
         let is_settled = watched.iter().map(|one| &one.seen).eq(&digests);
         // The API's certificate may depend on the verdict about the broker's, so all refused files are tried together.
         let retries = watched.iter().any(|one| one.seen != one.tried || one.retry_at.is_some_and(|at| at <= now));
-        for (Watched { files, seen, tried, retry_at, .. }, digest) in watched.into_iter().zip(digests) {
+        for (WatchedFiles { files, seen, tried, retry_at, .. }, digest) in watched.into_iter().zip(digests) {
             *seen = digest;
             if !(all || is_settled && (digest != *tried || retries && retry_at.is_some())) {
                 continue;
@@ -164,7 +168,7 @@ impl Reload {
             return Err(why);
         }
         let broker = || self.api.certificates().broker().ok_or("the broker has not opened its store yet");
-        match (files, self.of_api.clone()) {
+        match (files, self.api_certificate.clone()) {
             (Files::Api(_), Some(pair)) => {
                 tasks::blocking(move || pair.reload()).await.map_err(|error| error.to_string())?
             }
@@ -188,10 +192,10 @@ impl Reload {
         }
         let (settings, Additions { fixed, .. }) =
             config::load_tokens_and_keys(self.file.as_deref(), &self.flags).map_err(|error| error.to_string())?;
-        // A file that is cut off is often still valid.
-        if (settings.node.clone(), settings.store.clone()) != self.identity
-            || self.lists_tokens && !lists_tokens(&settings)
-        {
+        // A truncated file often still parses.
+        let is_other_node = settings.node != self.node || settings.store != self.database_path;
+        let has_lost_tokens = self.lists_tokens && !lists_tokens(&settings);
+        if is_other_node || has_lost_tokens {
             return Err("the file has another node.id or store.path, or no token any more".to_owned());
         }
         self.keyring.relist(&settings.keyring)?;

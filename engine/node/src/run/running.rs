@@ -1,26 +1,27 @@
-//! A node at work: it starts its roles, serves, and stops them in one order.
+//! A node that has booted: it starts its roles, serves, and stops the roles in order.
 //!
-//! Uses `hosting`, `presence` and [`crate::duties`]. Tests: `engine/node/tests/node/run.rs`.
+//! Uses `hosting`, `duty_roles`, `presence` and [`crate::control`]. Tests: `engine/node/tests/node/run.rs`.
 
 use std::time::Duration;
 
 use coordproto::placement;
 use coordproto::record::change::Kind;
-use engine::env::Instant;
+use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
-use futures_util::future::{BoxFuture, FutureExt, MaybeDone, OptionFuture, join, maybe_done};
+use futures_util::future::{BoxFuture, FutureExt, join};
 use sd_notify::NotifyState;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 
-use super::boot::Booted;
-use super::hosting::Hosting;
-use super::presence::{About, stay_present};
-use super::{DRAIN_MIN, LAST_WRITE_WITHIN, RunError, STOP_WITHIN, extend_timeout, tell, wait_for};
+use super::boot::BootedNode;
+use super::duty_roles::DutyRoles;
+use super::hosting::SeatsRole;
+use super::presence::{PresenceSources, PresenceTask};
+use super::{DRAIN_MIN, RunError, extend_timeout, notify_manager, report_waiting_for};
 use crate::cluster::backup::gate;
 use crate::cluster::custody;
 use crate::control::stage::Part;
-use crate::control::{self, BootError, Control, Dependencies, Seed};
-use crate::duties::{self, Parts, runs};
+use crate::control::{self, BootError, Control, Dependencies, Reconciler, Seed};
+use crate::duties::runs;
 use crate::http::Api;
 use crate::http::services::Services;
 use crate::mcp::Servers;
@@ -28,85 +29,74 @@ use crate::observe::changes::Changes;
 use crate::plane::on;
 use crate::support::race::unless;
 
-/// The parts of a node, in the order of their stop. Dropping the sender of a pair stops its part.
-pub(super) struct Running<'a> {
+/// How long the service manager waits for the rest of a stop, after the node has given up its seats.
+const STOP_TIMEOUT_AFTER_SEATS: Duration = Duration::from_secs(60);
+
+/// How long a stopping node may take to write its last entries to the fleet's list of changes.
+const LAST_CHANGES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The roles and services of a node. The fields are in the order of [`RunningNode::stop`], so dropping the node ends
+/// its parts in that order too.
+pub(super) struct RunningNode<'a> {
     api: &'a Api,
+    /// Becomes true when a stop is requested. The presence shows it to the fleet.
     draining: watch::Sender<bool>,
-    /// The roles `ingress` and `workers`.
-    duties: (watch::Sender<()>, MaybeDone<BoxFuture<'static, ()>>),
+    /// The roles `ingress` and `workers`, and the duties that need no role.
+    duties: DutyRoles,
     /// The role `seats`.
-    hosting: Option<Hosting>,
+    seats: Option<SeatsRole>,
+    /// The task of the control plane. It ends by itself only if the control plane cannot start.
     reconciler: BoxFuture<'static, Result<(), BootError>>,
-    /// The role `data`, or the way to the nodes that have it.
+    /// The role `data`. On a node without it, this hands the node's events to the data nodes.
     custody: custody::Handle,
     control: Control,
-    servers: Option<Servers>,
-    presence: (oneshot::Sender<()>, Task<()>),
-    booted: Booted,
+    /// Only a node with the role `seats` runs MCP servers.
+    mcp_servers: Option<Servers>,
+    presence: PresenceTask,
+    /// The store, the database and the broker, which all of the above use.
+    booted: BootedNode,
 }
 
-impl<'a> Running<'a> {
-    pub(super) fn start(mut booted: Booted, seed: Option<Seed>, api: &'a Api) -> Result<Running<'a>, RunError> {
-        let node = &booted.node;
-        let about = &booted.about;
-        let deps = &booted.deps;
-        let Dependencies { env, plane, local, keyring, .. } = deps;
-        let has_role = |role| about.roles.iter().any(|own| own == role);
-        let present = api.presence().subscribe();
-        let servers = has_role(placement::SEATS).then(|| Servers::new(env.clone()));
-        let options = control::Options {
-            boot_within: booted.by.since(env.now()),
-            seed,
-            starts_servers: servers.is_some(),
-            parts: servers.iter().map(|servers| Box::new(servers.clone()) as Box<dyn Part>).collect(),
-            ..control::Options::new(node)
-        };
-        let (reconciler, control) = control::new(deps.clone(), options);
-        // Before the control plane runs, which records the first event.
-        let custody = custody::start(deps.events(node), has_role(custody::ROLE), api.faults().clone(), present.clone());
+impl<'a> RunningNode<'a> {
+    /// Starts every part without waiting. Each part waits by itself for the first poll, a company or the presence.
+    pub(super) fn start(mut booted: BootedNode, seed: Option<Seed>, api: &'a Api) -> Result<RunningNode<'a>, RunError> {
+        let mcp_servers = booted.has_role(placement::SEATS).then(|| Servers::new(booted.deps.env.clone()));
+        let (reconciler, control) = new_control_plane(&booted, seed, mcp_servers.as_ref());
 
+        // Custody starts before the reconciler, which records the node's first event.
+        let custody = start_custody(&booted, api);
+
+        // The seats start before the presence, so that the node's first record describes them.
         let draining = watch::Sender::new(false);
-        let (leave, left) = oneshot::channel();
-        let mut says = About {
-            node: booted.announced.clone(),
-            posture: Some(control.watch()),
-            draining: Some(draining.subscribe()),
-            keyring: Some(keyring.clone()),
-            keys_changed: Some(keyring.changes()),
-            faults: Some(api.faults().watch()),
-            ..About::default()
+        let mut presence_sources = PresenceSources::new(&booted, &control, api, draining.subscribe());
+        let seats = match mcp_servers.clone() {
+            Some(servers) => {
+                let seats =
+                    SeatsRole::start(&booted, &control, api, servers, draining.subscribe(), &mut presence_sources);
+                Some(seats.map_err(RunError::Watchdog)?)
+            }
+            None => None,
         };
-        let host = |servers| Hosting::start(&booted, control.clone(), api, servers, draining.subscribe(), &mut says);
-        let hosting = servers.clone().map(host).transpose().map_err(RunError::Watchdog)?;
-        let runs = tasks::spawn(runs::answer(env.clone(), plane.broadcast().clone(), local.clone(), node.clone()));
-        if has_role(custody::ROLE) {
-            let keep = runs::keep_copies(env.clone(), plane.broadcast().clone(), local.clone(), node.clone());
-            booted.tasks.push(tasks::spawn(keep));
+
+        let run_queries = spawn_run_queries(&booted);
+        if booted.has_role(custody::ROLE) {
+            booted.tasks.push(spawn_run_copies(&booted));
         }
         booted.tasks.push(tasks::spawn(control::watch_references(control.clone(), api.faults().clone())));
-        let stay = on!(plane, store => stay_present(env.clone(), store.clone(), says, api.presence(), left).boxed());
-        let presence = (leave, tasks::spawn(stay));
-        let reconciler = tasks::spawn(reconciler.run()).join().boxed();
-        booted.tasks.extend([runs, tasks::spawn(record_presence(control.changes().clone(), present.clone()))]);
 
-        let (mut parts, hand_over) = Parts::of(&control);
-        let polls = control.clone();
-        let roles = about.roles.clone();
-        parts.faults = api.faults().clone();
-        parts.sources = api.sources().clone();
-        parts.is_non_member = booted.announced.client == Some(true)
-            || booted.announced.brokers.as_ref().is_some_and(|members| !members.is_empty() && !members.contains(node));
-        parts.backups = booted.backups.take().map(|schedule| (booted.site.clone(), schedule));
-        let duties = async move {
-            unless(parts.stop.changed(), polls.polled()).await;
-            duties::run(parts, &roles, booted.has_api, present).await;
-        };
-        let duties = (hand_over, maybe_done(duties.boxed()));
+        let presence = PresenceTask::start(&booted, api, presence_sources);
+        let reconciler = tasks::spawn(reconciler.run()).join().boxed();
+        let join_records = tasks::spawn(record_joins(control.changes().clone(), api.presence().subscribe()));
+        booted.tasks.extend([run_queries, join_records]);
+
+        let duties = DutyRoles::new(&mut booted, &control, api);
         api.serve(Services::all(control.clone(), booted.members.clone()));
-        Ok(Running { api, draining, duties, hosting, reconciler, custody, control, servers, presence, booted })
+        Ok(RunningNode { api, draining, duties, seats, reconciler, custody, control, mcp_servers, presence, booted })
     }
 
-    /// Serves until `stop` or an operator's request. Returns when load balancers will have noticed the drain.
+    /// Serves until `stop` completes or an operator asks for a drain, and then begins the drain.
+    ///
+    /// Returns the time by which load balancers will have noticed the drain.
     pub(super) async fn serve(
         &mut self,
         started: impl FnOnce(&Control),
@@ -114,76 +104,136 @@ impl<'a> Running<'a> {
     ) -> Result<Instant, BootError> {
         let api = self.api;
         let control = &self.control;
-        let Booted { deps, site, about, .. } = &self.booted;
-        wait_for(api, "its first look at the fleet's configuration");
+        let BootedNode { deps, site, .. } = &self.booted;
+        report_waiting_for(api, "its first look at the fleet's configuration");
         let serve = async {
             control.polled().await;
             api.wait_for(None);
             tracing::info!(node = control.node(), "node_started");
-            tell(&[NotifyState::Ready, NotifyState::Status("serves")]);
+            notify_manager(&[NotifyState::Ready, NotifyState::Status("serves")]);
             started(control);
-            // Until a company is applied, a restore may begin.
+            // An operator can begin a restore for as long as the fleet has no company.
             unless(deps.runtime.watch().wait_for(Option::is_some), Box::pin(gate::watch(site, api.faults()))).await;
             std::future::pending::<()>().await;
         };
         let (linger, why) = tokio::select! {
             ended = &mut self.reconciler => return ended.map(|()| deps.env.now()),
-            // A duty's panic continues here, and ends the node.
-            _ = join(serve, &mut self.duties.1) => unreachable!("it never ends"),
+            // The panic of a duty propagates here, and ends the node.
+            _ = join(serve, self.duties.run()) => unreachable!("it never ends"),
             linger = stop => (linger, "it got a signal".to_owned()),
             by = control.asked_to_drain() => (DRAIN_MIN, format!("{by} asked for it")),
         };
-        let seats_within = Duration::from_secs(about.drain_seconds) + on!(&deps.plane, store => store.lease_ttl()) / 3;
-        tell(&[NotifyState::Stopping, extend_timeout(seats_within + STOP_WITHIN)]);
-        api.drain();
-        self.draining.send_replace(true);
-        tracing::info!(linger_s = linger.as_secs(), why, "node_draining");
-        control.changes().note_process(Kind::NodeDrains, &why);
+        self.begin_drain(linger, &why);
         Ok(deps.env.now() + linger)
     }
 
+    /// Announces the stop to the service manager, to load balancers and to the fleet.
+    fn begin_drain(&self, linger: Duration, why: &str) {
+        let turn_timeout = Duration::from_secs(self.booted.node_settings.drain_seconds);
+        let lease_ttl = on!(&self.booted.deps.plane, store => store.lease_ttl());
+        let seats_timeout = turn_timeout + lease_ttl / 3;
+        notify_manager(&[NotifyState::Stopping, extend_timeout(seats_timeout + STOP_TIMEOUT_AFTER_SEATS)]);
+        self.api.drain();
+        self.draining.send_replace(true);
+        tracing::info!(linger_s = linger.as_secs(), why, "node_draining");
+        self.control.changes().note_process(Kind::NodeDrains, why);
+    }
+
+    /// Stops each part before the parts that it uses. `served` is the result of [`RunningNode::serve`].
     pub(super) async fn stop(self, served: Result<Instant, BootError>) -> Result<(), RunError> {
-        let Booted { deps: Dependencies { env, local, .. }, server, monitor, members, .. } = self.booted;
+        let BootedNode { deps: Dependencies { env, local, .. }, broker, monitor, members, .. } = self.booted;
         let control = self.control;
-        drop(self.duties.0);
-        OptionFuture::from(self.hosting.map(Hosting::stop)).await;
-        self.duties.1.await;
-        if let Ok(leave_at) = served {
-            env.sleep_until(leave_at).await;
+
+        // 1. Hand the work to other nodes. The duties end while the seats finish their turns.
+        let duties_ended = self.duties.request_stop();
+        if let Some(seats) = self.seats {
+            seats.stop().await;
         }
+        duties_ended.await;
+
+        // 2. Keep serving the API until load balancers have noticed the drain.
+        if let Ok(noticed_at) = served {
+            env.sleep_until(noticed_at).await;
+        }
+
+        // 3. Stop the control plane, and hand over the last events and changes.
         drop(self.reconciler);
         control.stopped().await;
         self.custody.stop().await;
         if served.is_ok() {
             control.changes().note_process(Kind::NodeLeft, "");
         }
-        if !matches!(env.within(env.now() + LAST_WRITE_WITHIN, control.changes().write()).await, Ok(Ok(()))) {
-            tracing::debug!("changes_not_written");
-        }
+        write_last_changes(&env, control.changes()).await;
+
+        // 4. Close the API except for its probes, and stop the MCP servers.
         self.api.disconnect();
         drop(control);
-        if let Some(servers) = self.servers {
-            servers.stop().await;
+        if let Some(mcp_servers) = self.mcp_servers {
+            mcp_servers.stop().await;
         }
-        drop((monitor, self.presence.0));
-        self.presence.1.join().await;
+
+        // 5. Leave the fleet.
+        drop(monitor);
+        self.presence.stop().await;
         if let Some(members) = members {
             Box::pin(members.step_down(self.api.faults())).await;
         }
-        let stopped = OptionFuture::from(server.map(engine::broker::NodeBroker::stop)).await;
+
+        // 6. Stop the broker, and close the database.
+        let broker_stopped = match broker {
+            Some(broker) => broker.stop().await,
+            None => Ok(()),
+        };
         local.close().await;
         tracing::info!("node_stopped");
         served?;
-        Ok(stopped.unwrap_or(Ok(()))?)
+        Ok(broker_stopped?)
     }
 }
 
-/// Records each time when the node enters the fleet's list of nodes.
-async fn record_presence(changes: Changes, mut present: watch::Receiver<bool>) {
+/// The MCP servers follow the company, so they are a part of each apply.
+fn new_control_plane(booted: &BootedNode, seed: Option<Seed>, mcp_servers: Option<&Servers>) -> (Reconciler, Control) {
+    let options = control::Options {
+        boot_within: booted.boot_deadline.since(booted.deps.env.now()),
+        seed,
+        starts_servers: mcp_servers.is_some(),
+        parts: mcp_servers.into_iter().map(|servers| Box::new(servers.clone()) as Box<dyn Part>).collect(),
+        ..control::Options::new(&booted.node)
+    };
+    control::new(booted.deps.clone(), options)
+}
+
+fn start_custody(booted: &BootedNode, api: &Api) -> custody::Handle {
+    let events = booted.deps.events(&booted.node);
+    let keeps_log = booted.has_role(custody::ROLE);
+    custody::start(events, keeps_log, api.faults().clone(), api.presence().subscribe())
+}
+
+/// Answers other nodes' questions about the scheduled runs in this node's database.
+fn spawn_run_queries(booted: &BootedNode) -> Task<()> {
+    let Dependencies { env, plane, local, .. } = &booted.deps;
+    tasks::spawn(runs::answer(env.clone(), plane.broadcast().clone(), local.clone(), booted.node.clone()))
+}
+
+/// Stores copies of other nodes' scheduled runs.
+fn spawn_run_copies(booted: &BootedNode) -> Task<()> {
+    let Dependencies { env, plane, local, .. } = &booted.deps;
+    tasks::spawn(runs::keep_copies(env.clone(), plane.broadcast().clone(), local.clone(), booted.node.clone()))
+}
+
+/// Records a change each time that the node enters the fleet's list of nodes.
+async fn record_joins(changes: Changes, mut present: watch::Receiver<bool>) {
     while present.wait_for(|present| *present).await.is_ok() {
         changes.note_process(Kind::NodeJoined, "");
         if present.wait_for(|present| !*present).await.is_err() {
             return;
         }
+    }
+}
+
+async fn write_last_changes(env: &Env, changes: &Changes) {
+    let written = env.within(env.now() + LAST_CHANGES_TIMEOUT, changes.write()).await;
+    if !matches!(written, Ok(Ok(()))) {
+        tracing::debug!("changes_not_written");
     }
 }

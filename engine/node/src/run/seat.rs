@@ -1,91 +1,117 @@
-//! What a node does with each seat that it holds: its start-up, its deliveries, and its end.
+//! What a node does with each seat that it holds: it passes the crash brake, starts the seat's own MCP servers, and
+//! works the seat's deliveries until the seat ends.
 //!
-//! Uses [`crate::seats::brake`], [`crate::inbox`], [`crate::turn`] and the seat's own MCP servers. Tests: `engine/node/tests/node/run/seats.rs`.
+//! Uses [`crate::seats::brake`], [`crate::inbox`], [`crate::turn`] and [`crate::mcp`]. Tests: in this file, and
+//! `engine/node/tests/node/run/seats.rs`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use coordproto::record::change::Kind;
 use engine::tasks::{self, Task};
+use tokio::sync::watch;
 
 use crate::control::{Control, Dependencies};
 use crate::http::Api;
 use crate::inbox::{Agents, Inboxes, Skips};
 use crate::mcp::{Rows, Servers, State};
 use crate::observe::activity::Activity;
+use crate::observe::changes::Changes;
 use crate::observe::metrics::{Page, node};
-use crate::runtime::Applied;
+use crate::runtime::{Applied, Runtime};
 use crate::seats::brake::Brakes;
 use crate::seats::{self, Block, End, Seat};
 use crate::support::race::unless;
 use crate::turn::{self, Turns};
 
-/// Works the deliveries of each held seat, beside the seat's own MCP servers.
+/// Builds the function that the seat host calls for each seat that it has claimed.
 pub(super) fn worker(
     control: &Control,
-    servers: Servers,
+    mcp_servers: Servers,
     max_concurrent: usize,
     activity: Activity,
     host: &seats::Handle,
     api: &Api,
 ) -> seats::Worker {
-    let waits = api.waits().clone();
-    let sources = api.sources();
-    let lossy = api.faults().lossy.clone();
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
+    let waits = api.waits().clone();
     let skips = Some(Skips::new(&env, &plane, &local));
     let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
     let changes = control.changes().clone();
-    let status = host.status();
-    let cannot_read = host.cannot_read.clone();
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
-    let turns = Turns::with_faults(
-        api.faults().clone(),
-        turn::Options { env, plane, local, runtime: runtime.clone(), servers: servers.clone() },
-    );
-    let shown = sources.add(gauges(turns.clone(), &servers, max_concurrent));
-    let agents = Agents { turns, brakes, activity };
-    let looking = inboxes.clone();
-    let looking: Task<()> = tasks::spawn(async move { looking.run_with(&lossy).await });
+    let turn_options = turn::Options { env, plane, local, runtime: runtime.clone(), servers: mcp_servers.clone() };
+    let turns = Turns::with_faults(api.faults().clone(), turn_options);
+    let shown_gauges = api.sources().add(gauges(turns.clone(), &mcp_servers, max_concurrent));
+    let inbox_task = spawn_inboxes(inboxes.clone(), api);
+    let worker = Arc::new(SeatWorker {
+        inboxes,
+        agents: Agents { turns, brakes, activity },
+        mcp_servers,
+        runtime,
+        changes,
+        host_status: host.status(),
+        cannot_read: host.cannot_read.clone(),
+    });
     Arc::new(move |seat: Seat| {
-        // Both end with the last clone of this worker.
-        let _kept = (&looking, &shown);
-        let inboxes = inboxes.clone();
-        let agents = agents.clone();
-        let servers = servers.clone();
-        let runtime = runtime.clone();
-        let changes = changes.clone();
-        let status = status.clone();
-        let cannot_read = cannot_read.clone();
-        Box::pin(async move {
-            let handle = seat.handle();
-            let Agents { brakes, activity, .. } = &agents;
-            changes.note(Kind::SeatsTaken, [handle], "");
-            let work = async {
-                if !brakes.pass(&seat).await {
-                    return;
-                }
-                let starting = start(brakes, &servers, handle, runtime.current().as_deref()).await;
-                unless(starting, inboxes.serve(&seat, &agents)).await;
-                Box::pin(servers.stop_own(handle, seat.fenced())).await;
-                brakes.end(handle).await;
-            };
-            let overdue = async {
-                let mut state = seat.watch();
-                // A seat that only moves may finish its turn.
-                drop(state.wait_for(|state| state.end >= Some(End::Voluntary)).await);
-                let _ending = activity.end(handle, seat.token());
-                std::future::pending::<()>().await;
-            };
-            unless(overdue, work).await;
-            let has_role = runtime.current().is_some_and(|applied| applied.company.roles.contains_key(handle));
-            let why = why_given_up(&seat.state(), *status.borrow(), has_role, cannot_read.load(Ordering::Relaxed));
-            changes.note(Kind::SeatsGivenUp, [handle], why);
-        })
+        // The closure owns the task and the gauges, so both end when its last clone is dropped.
+        let _owned = (&inbox_task, &shown_gauges);
+        let worker = worker.clone();
+        Box::pin(async move { worker.work(&seat).await })
     })
 }
 
-/// What a scrape reads of the parts that work the seats.
+fn spawn_inboxes(inboxes: Inboxes, api: &Api) -> Task<()> {
+    let lossy = api.faults().lossy.clone();
+    tasks::spawn(async move { inboxes.run_with(&lossy).await })
+}
+
+/// What all seats of a node share.
+struct SeatWorker {
+    inboxes: Inboxes,
+    agents: Agents,
+    mcp_servers: Servers,
+    runtime: Runtime,
+    changes: Changes,
+    host_status: watch::Receiver<seats::Status>,
+    cannot_read: Arc<AtomicBool>,
+}
+
+impl SeatWorker {
+    /// Works a seat until it has ended, and records both its start and its end in the fleet's list of changes.
+    async fn work(&self, seat: &Seat) {
+        let handle = seat.handle();
+        self.changes.note(Kind::SeatsTaken, [handle], "");
+        unless(self.show_ending(seat), self.serve(seat)).await;
+
+        let is_in_company = self.runtime.current().is_some_and(|applied| applied.company.roles.contains_key(handle));
+        let cannot_read = self.cannot_read.load(Ordering::Relaxed);
+        let why = why_given_up(&seat.state(), *self.host_status.borrow(), is_in_company, cannot_read);
+        self.changes.note(Kind::SeatsGivenUp, [handle], why);
+    }
+
+    async fn serve(&self, seat: &Seat) {
+        let handle = seat.handle();
+        let brakes = &self.agents.brakes;
+        if !brakes.pass(seat).await {
+            return;
+        }
+        let start_up = start_own_servers(brakes, &self.mcp_servers, handle, self.runtime.current().as_deref()).await;
+        unless(start_up, self.inboxes.serve(seat, &self.agents)).await;
+        Box::pin(self.mcp_servers.stop_own(handle, seat.fenced())).await;
+        brakes.end(handle).await;
+    }
+
+    /// Marks the seat as ending in the node's activity, once its turn has a limited time left. It never returns.
+    async fn show_ending(&self, seat: &Seat) {
+        let mut state = seat.watch();
+        // A seat that only moves to another node finishes its turn without a deadline.
+        drop(state.wait_for(|state| state.end >= Some(End::Voluntary)).await);
+        let _ending = self.agents.activity.end(seat.handle(), seat.token());
+        std::future::pending::<()>().await;
+    }
+}
+
+/// Returns the function that sets the gauges of the turns and the MCP servers at each scrape.
 fn gauges(turns: Turns, servers: &Servers, max_concurrent: usize) -> impl Fn(&mut Page) + use<> {
     let rows = servers.rows();
     move |page| {
@@ -98,17 +124,19 @@ fn gauges(turns: Turns, servers: &Servers, max_concurrent: usize) -> impl Fn(&mu
     }
 }
 
-/// Starts the seat's own servers. The returned future keeps the seat recorded as at work until they have answered or failed.
-/// It never ends.
-async fn start(
+/// Starts the seat's own MCP servers.
+///
+/// A server that starts can kill the process, for example by its memory. So the crash brake counts the seat as at work
+/// until each server has answered or failed. The returned future waits for that, and never completes.
+async fn start_own_servers(
     brakes: &Brakes,
     servers: &Servers,
     seat: &str,
     applied: Option<&Applied>,
 ) -> impl Future<Output = ()> + use<> {
-    let has_own =
+    let has_own_servers =
         applied.and_then(|applied| applied.company.roles.get(seat)).is_some_and(|role| !role.mcp_servers.is_empty());
-    let working = if has_own { Some(brakes.begin(seat).await) } else { None };
+    let working = if has_own_servers { Some(brakes.begin(seat).await) } else { None };
     if let Some(Err(faults)) = applied.map(|applied| servers.start_own(seat, applied)) {
         tracing::warn!(seat, ?faults, "seat_servers_not_started");
     }
@@ -116,10 +144,10 @@ async fn start(
     let prefix = format!("{seat}/");
     async move {
         if working.is_some() {
-            let starts =
+            let is_starting =
                 |rows: &Rows| rows.iter().any(|(name, row)| name.starts_with(&prefix) && row.state == State::Starting);
             // The sender lives as long as the node's servers.
-            drop(rows.wait_for(|rows| !starts(rows)).await);
+            drop(rows.wait_for(|rows| !is_starting(rows)).await);
         }
         drop(working);
         std::future::pending().await
@@ -127,10 +155,10 @@ async fn start(
 }
 
 /// Why a node gave a seat up, in the words of the list of changes.
-fn why_given_up(state: &seats::State, host: seats::Status, has_role: bool, cannot_read: bool) -> &'static str {
+fn why_given_up(state: &seats::State, host: seats::Status, is_in_company: bool, cannot_read: bool) -> &'static str {
     match state.end {
         None => "its work ended by itself",
-        Some(_) if !has_role => "the company does not have it any more",
+        Some(_) if !is_in_company => "the company does not have it any more",
         Some(_) if !host.posture.admits_work() => "the node cannot apply the company",
         Some(_) if cannot_read => "the node cannot read the store",
         Some(_) if host.withdrawn => "the node stops",
@@ -155,7 +183,7 @@ mod tests {
             seat.end(end);
             seat.state()
         };
-        for (state, host, has_role, why) in [
+        for (state, host, is_in_company, why) in [
             (ended(End::Moved, false), serves, true, "its place is on another node"),
             (ended(End::Voluntary, false), serves, false, "the company does not have it any more"),
             (ended(End::Voluntary, true), host(true, Posture::Serve), true, "the node stops"),
@@ -164,7 +192,7 @@ mod tests {
             (ended(End::Fenced, false), serves, true, "its lease was lost"),
             (seats::State::default(), serves, true, "its work ended by itself"),
         ] {
-            assert_eq!(why_given_up(&state, host, has_role, false), why);
+            assert_eq!(why_given_up(&state, host, is_in_company, false), why);
         }
         let why = why_given_up(&ended(End::Voluntary, false), host(true, Posture::Serve), true, true);
         assert_eq!(why, "the node cannot read the store");

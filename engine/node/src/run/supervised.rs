@@ -1,6 +1,7 @@
 //! What a node tells the parent of `--supervise`, and how that parent frees the leases of a node that has died.
 //!
-//! `docs/internals/cluster.md` has the reasons. Uses `earlier` and [`crate::cluster::witness`]. Tests: `engine/node/tests/node/faults/crashes.rs`.
+//! `docs/internals/cluster.md` has the reasons. Uses `earlier` and [`crate::cluster::witness`]. Tests:
+//! `engine/node/tests/node/faults/crashes.rs`.
 
 use std::fs::File;
 use std::io::{self, PipeWriter, Write};
@@ -28,8 +29,8 @@ const OWNER: &str = "OWNER=";
 /// The restart of the node waits for the release.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a witness waits for its links. Members dial once a second.
-const LINKED_WITHIN: Duration = Duration::from_secs(2);
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const WITNESS_LINK_TIMEOUT: Duration = Duration::from_secs(2);
+const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 static TO_PARENT: OnceLock<File> = OnceLock::new();
 
@@ -61,7 +62,7 @@ impl Parent {
             while let Ok(Some(line)) = lines.next_line().await {
                 match line.strip_prefix(OWNER) {
                     Some(name) => owner = Some(name.to_owned()),
-                    None => super::tell(&[NotifyState::Custom(&line)]),
+                    None => super::notify_manager(&[NotifyState::Custom(&line)]),
                 }
             }
             owner
@@ -85,15 +86,16 @@ pub(crate) fn follow(pipe: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// `None` without a parent.
-pub(super) fn tell(states: &[NotifyState<'_>]) -> Option<io::Result<()>> {
+/// Sends notifications for the service manager to the parent. `None` without a parent.
+pub(super) fn notify_parent(states: &[NotifyState<'_>]) -> Option<io::Result<()>> {
     let mut pipe = TO_PARENT.get()?;
     Some(states.iter().try_for_each(|state| pipe.write_all((state.to_string().replace('\n', " ") + "\n").as_bytes())))
 }
 
+/// Tells the parent whose leases it has to free if this process dies.
 pub(super) fn tell_owner(owner: &str) {
-    // Without it, the leases end as they do without a parent.
-    let _told = tell(&[NotifyState::Custom(&format!("{OWNER}{owner}"))]);
+    // If the write fails, the leases of a dead process end by their TTL.
+    let _sent = notify_parent(&[NotifyState::Custom(&format!("{OWNER}{owner}"))]);
 }
 
 /// Frees the leases of a process that has ended with all its children. After a failure they end by their TTL.
@@ -115,8 +117,8 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
         Broker::External(access) => (access, None),
         Broker::Embedded(own) if own.cluster.is_some() => {
             let server = witness::start(env, &own, joining).await?;
-            // A member that is away leads nothing.
-            let _elapsed = env.within(env.now() + LINKED_WITHIN, until_linked(env, &server, members)).await;
+            // A member that does not link in time is probably down, and then leads no bucket.
+            let _elapsed = env.within(env.now() + WITNESS_LINK_TIMEOUT, until_linked(env, &server, members)).await;
             (server.access().clone(), Some(server))
         }
         // No other node could take the seats.
@@ -128,7 +130,7 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
     let seats = held.filter_map(|lease| Some(lease.resource.name().strip_prefix("seat:")?.to_owned())).collect();
     election::wait(env, earlier::release_of(&Plane::from(store.clone()), &[process.to_owned()])).await?;
     engine::coordination::balancer::announce_end(env, store.broadcast(), &node, seats).await;
-    // The reply to this read follows those messages, which the end of the connection would drop.
+    // Closing the connection would drop messages that are still buffered. The reply to this read proves that they left.
     store.holder(&format!("node:{node}")).await?;
     drop(store);
     Ok(OptionFuture::from(witness.map(NodeBroker::stop)).await.unwrap_or(Ok(()))?)
@@ -137,6 +139,6 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
 async fn until_linked(env: &Env, server: &NodeBroker, members: Vec<String>) {
     let members = members.into_iter().collect();
     while !matches!(server.system().reached(&members).await, Ok(reached) if reached.values().all(|is| *is)) {
-        env.sleep(POLL_INTERVAL).await;
+        env.sleep(LINK_POLL_INTERVAL).await;
     }
 }

@@ -35,7 +35,7 @@ use tokio::sync::{oneshot, watch};
 use super::watchdog::Beat;
 use super::{Block, Dependencies, End, Handle, Host, Options, PauseError, Seat, pause, resume};
 use crate::plane::{Plane, on};
-use crate::run::presence::{About as Presence, stay_present};
+use crate::run::presence::{PresenceSources, stay_present};
 use crate::runtime::values::Values;
 use crate::runtime::{Applied, Runtime};
 use crate::testing::{self, Link, TTL, decision, options};
@@ -115,9 +115,9 @@ fn start<S: Store>(env: &Env, fleet: &Coordination<S>, runtime: &Runtime, work: 
         beat: Beat::new(env.clone()),
     };
     let (leave, left) = oneshot::channel();
-    let node = coordproto::presence::Presence::read(Some(&about));
-    let presence = Presence { node, status: Some(handle.status()), ..Presence::default() };
-    let presence = stay_present(env.clone(), fleet.clone(), presence, watch::Sender::new(false), left);
+    let fixed = coordproto::presence::Presence::read(Some(&about));
+    let sources = PresenceSources { fixed, status: Some(handle.status()), ..PresenceSources::default() };
+    let presence = stay_present(env.clone(), fleet.clone(), sources, watch::Sender::new(false), left);
     let host = Host::new(fleet.clone(), deps, options, handle.clone());
     Running { handle, posture, host: tasks::spawn(host.run(async {})), leave, presence: tasks::spawn(presence) }
 }

@@ -1,6 +1,6 @@
 //! Three whole nodes in one thread, on simulated time. A seed draws the faults, and repeats its run exactly.
 //!
-//! `engine/node/src/sim/README.md` explains it. Uses [`crate::run::work`] and [`engine::sim`]. Tests: `batch` and `scripts`.
+//! `engine/node/src/sim/README.md` explains it. Uses [`crate::run::run_node`] and [`engine::sim`]. Tests: `batch` and `scripts`.
 
 #![expect(clippy::unwrap_used, reason = "a run that meets an error ends with it")]
 

@@ -1,6 +1,6 @@
 //! One process of a node, with its production wiring, on a paused runtime of its own.
 //!
-//! The runtime has no I/O driver, so a forgotten socket panics. Uses [`crate::run::work`]. Tests: `batch`.
+//! The runtime has no I/O driver, so a forgotten socket panics. Uses [`crate::run::run_node`]. Tests: `batch`.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -23,7 +23,7 @@ use crate::config::{self, Additions, Broker, Settings};
 use crate::http::auth::Tokens;
 use crate::http::{self, Api};
 use crate::plane::Plane;
-use crate::run::{self, Fleet, RunError};
+use crate::run::{self, FleetJoiner, RunError};
 use crate::seats::Seat;
 
 pub(super) const TOKEN: &str = "the-token-of-the-simulated-operator";
@@ -96,14 +96,14 @@ impl Process {
         additions.seat_ttl = plan.seat_ttl.filter(|(_, from)| number >= *from).map(|(ttl, _)| ttl);
         let (own, store, router) = (env.clone(), link.clone(), api.router());
         life.begin(async move {
-            let join = async |fleet: &Fleet<'_>, _| {
+            let join = async |fleet: &FleetJoiner<'_>, _| {
                 let open = async || Coordination::open(own.clone(), &store, options.clone()).await;
                 let joined = Box::pin(fleet.retry(open, |_| {})).await?;
                 store.clocks.get_or_init(|| joined.clocks().clone());
                 super::programs::start(&own, &joined);
                 Ok((None, Plane::Simulated(joined)))
             };
-            Box::pin(run::work(&own, (settings, additions), None, &api, join, |_| {}, std::future::pending())).await
+            Box::pin(run::run_node(&own, (settings, additions), None, &api, join, |_| {}, std::future::pending())).await
         });
         drop(inside);
         let (reached, (woke, drains, seats, kept)) = (world.now().into(), Default::default());

@@ -1,7 +1,13 @@
-//! The crash brake: a seat that ended three processes waits before it starts again.
+//! The crash brake: a seat whose work has killed three processes waits before it starts again.
 //!
-//! A process records the seats that it works, before it begins. The next holder of a seat finds the record of a process that
-//! died, and counts it. `docs/internals/node.md` has the reasons. Uses the slot `changes`. Tests: `brake/tests.rs`.
+//! A turn can kill its process. The seat then moves to the next node and kills that too, until no node is left. The
+//! dying process cannot count its own crash, and a count in memory would die with it.
+//!
+//! So each process records in the store which seats it works, before it begins (`at_work`). The next holder of a seat
+//! finds the record that a dead process left, and adds that crash to the seat's brake. A completed turn clears the
+//! brake. `docs/internals/node.md` explains which crashes count.
+//!
+//! Uses the slot `changes`. Tests: `brake/tests.rs`.
 
 mod at_work;
 #[cfg(test)]
@@ -22,57 +28,65 @@ use engine::slots::brakes::Crashes;
 use engine::slots::table::{Change, Row};
 use parking_lot::Mutex;
 
-use self::at_work::Seats;
+use self::at_work::SeatsAtWork;
 pub use self::at_work::Working;
 use crate::observe::changes::Changes;
 use crate::plane::{Plane, on};
 use crate::seats::Seat;
 use crate::support::race::unless;
 
-/// How often a waiting seat looks whether an operator lifted the wait, if it missed the message.
-const LOOK_EVERY: Duration = Duration::from_secs(15);
+/// How often a waiting seat reads its brake, in case it missed the message of an operator's retry.
+const BRAKE_POLL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The brakes of the seats that this node holds. Clones share them.
 #[derive(Clone)]
-pub struct Brakes(Arc<Shared>);
+pub struct Brakes(Arc<SharedBrakes>);
 
-struct Shared {
+struct SharedBrakes {
     env: Env,
     plane: Plane,
     changes: Changes,
-    seats: Seats,
-    /// What was read last, and when that began.
-    crashes: tokio::sync::Mutex<Option<(Instant, Arc<Crashes>)>>,
-    /// The seats that count ended processes, with the revision of their brake. A whole turn clears them.
+    at_work: SeatsAtWork,
+    last_read: tokio::sync::Mutex<Option<CrashesRead>>,
+    /// The held seats whose brake counts a crash, each with the revision of that brake.
     suspects: Mutex<BTreeMap<String, u64>>,
+}
+
+/// One read of the fleet's brakes and records of seats at work.
+#[derive(Clone)]
+struct CrashesRead {
+    began_at: Instant,
+    crashes: Arc<Crashes>,
 }
 
 impl Brakes {
     /// The brakes of a node that holds no seat yet.
     pub fn new(env: Env, plane: Plane, changes: Changes) -> Brakes {
-        let seats = Seats::new(env.clone(), plane.clone());
-        let crashes = tokio::sync::Mutex::default();
+        let at_work = SeatsAtWork::new(env.clone(), plane.clone());
+        let last_read = tokio::sync::Mutex::default();
         let suspects = Mutex::default();
-        Brakes(Arc::new(Shared { env, plane, changes, seats, crashes, suspects }))
+        Brakes(Arc::new(SharedBrakes { env, plane, changes, at_work, last_read, suspects }))
     }
 
-    /// Waits until a seat may start. Returns `false` when the node gives the seat up before.
+    /// Waits until a seat may start. Returns `false` if the node gives the seat up first.
     pub async fn pass(&self, seat: &Seat) -> bool {
         let mut state = seat.watch();
-        unless(state.wait_for(|state| state.end.is_some()), Box::pin(self.0.wait(seat.handle()))).await.is_some()
+        unless(state.wait_for(|state| state.end.is_some()), Box::pin(self.0.wait_out_brake(seat.handle())))
+            .await
+            .is_some()
     }
 
     /// Records that this process starts a seat up, or runs a turn of it, until the result is dropped.
     pub async fn begin(&self, seat: &str) -> Working {
-        self.0.seats.begin(seat).await
+        self.0.at_work.begin(seat).await
     }
 
-    /// Whether a process has ended during this seat's work, and no whole turn has cleared it since.
+    /// Whether a process has ended during this seat's work, and no turn has completed since.
     pub(crate) fn suspects(&self, seat: &str) -> bool {
         self.0.suspects.lock().contains_key(seat)
     }
 
-    /// Clears a seat after a whole turn: it did not end this process.
+    /// Clears a seat's crashes after a completed turn.
     pub async fn clear(&self, seat: &str) {
         let Some(revision) = self.0.suspects.lock().remove(seat) else { return };
         let cleared = on!(&self.0.plane, store => store.brakes().set(&Brake::none(seat), revision).await);
@@ -82,30 +96,33 @@ impl Brakes {
         }
     }
 
-    /// Waits until the fleet's store no longer says that this process works the seat. The next holder would count it.
+    /// Waits until the store no longer lists the seat as at work in this process.
+    ///
+    /// Call it before the seat's release. Otherwise the next holder would take the record for a crash.
     pub async fn end(&self, seat: &str) {
         self.0.suspects.lock().remove(seat);
-        self.0.seats.settle().await;
+        self.0.at_work.flush().await;
     }
 }
 
-impl Shared {
-    async fn wait(&self, seat: &str) {
-        let began = self.env.now();
+impl SharedBrakes {
+    /// Adds new crashes to the seat's brake, and waits for as long as the brake holds.
+    async fn wait_out_brake(&self, seat: &str) {
+        let claimed_at = self.env.now();
         loop {
-            let (looked, crashes) = self.crashes().await;
+            let CrashesRead { began_at, crashes } = self.read_crashes().await;
             let found = crashes.brake(seat);
             let process = on!(&self.plane, store => store.owner());
-            if looked < began && crashes.unjudged(process, &found).next().is_some() {
-                // That process may have given the seat up in order since then.
-                *self.crashes.lock().await = None;
+            if began_at < claimed_at && crashes.unjudged(process, &found).next().is_some() {
+                // A read from before the claim proves no crash. The earlier holder may have finished its work since.
+                self.forget_last_read().await;
                 continue;
             }
-            let Row { record: brake, revision } = match self.judge(&crashes, &found).await {
-                Ok(Some(judged)) => judged,
-                // An operator lifted the wait at this moment.
+            let Row { record: brake, revision } = match self.count_new_crashes(&crashes, &found).await {
+                Ok(Some(counted)) => counted,
+                // An operator has just replaced the brake.
                 Ok(None) => {
-                    *self.crashes.lock().await = None;
+                    self.forget_last_read().await;
                     continue;
                 }
                 Err(error) => {
@@ -125,48 +142,58 @@ impl Shared {
                 self.changes.note(Kind::SeatBraked, [seat], why);
             }
             let left = now.duration_until(until).try_into().unwrap_or_default();
-            let Some(()) = unless(self.env.sleep(left), self.lifted(seat, revision)).await else { return };
-            *self.crashes.lock().await = None;
+            let was_replaced = unless(self.env.sleep(left), self.until_replaced(seat, revision)).await.is_some();
+            if !was_replaced {
+                return;
+            }
+            self.forget_last_read().await;
         }
     }
 
-    /// What the fleet knows, and when this node asked. Seats that are claimed together share one look.
-    async fn crashes(&self) -> (Instant, Arc<Crashes>) {
-        let mut last = self.crashes.lock().await;
+    /// Reads the crashes, or returns a recent read. So seats that are claimed together share one read.
+    async fn read_crashes(&self) -> CrashesRead {
+        let mut last_read = self.last_read.lock().await;
         let now = self.env.now();
-        // A lease outlives the last record of its process by at least two thirds of the TTL.
-        let fresh_for = on!(&self.plane, store => store.lease_ttl()) / 4;
-        if let Some((began, crashes)) = &*last
-            && now.since(*began) < fresh_for
+        // A dead process's leases last for at least two thirds of the TTL after its last record. So when this node can
+        // claim one of its seats, a read that is younger than that has the record.
+        let age_max = on!(&self.plane, store => store.lease_ttl()) / 4;
+        if let Some(read) = &*last_read
+            && now.since(read.began_at) < age_max
         {
-            return (*began, crashes.clone());
+            return read.clone();
         }
         let crashes = Arc::new(on!(&self.plane, store => store.brakes().crashes().await).or_safe_default());
-        *last = Some((now, crashes.clone()));
-        (now, crashes)
+        let read = CrashesRead { began_at: now, crashes };
+        *last_read = Some(read.clone());
+        read
     }
 
-    /// Counts the processes that ended since the brake was written. Returns the current brake, or `None` if another
-    /// write replaced it.
-    async fn judge(&self, crashes: &Crashes, found: &Row<Brake>) -> Result<Option<Row<Brake>>, Error> {
+    async fn forget_last_read(&self) {
+        *self.last_read.lock().await = None;
+    }
+
+    /// Adds the processes that died since the brake was written.
+    /// Returns the current brake, or `None` if another write replaced it.
+    async fn count_new_crashes(&self, crashes: &Crashes, found: &Row<Brake>) -> Result<Option<Row<Brake>>, Error> {
         let process = on!(&self.plane, store => store.owner());
         let mut unjudged = crashes.unjudged(process, found).peekable();
         if unjudged.peek().is_none() {
             return Ok(Some(found.clone()));
         }
-        let mut live = self.live().await?;
+        let mut live = self.live_processes().await?;
         let mut brake = found.record.clone();
         let mut ended: Vec<&AtWork> = unjudged.filter(|at_work| at_work.is_evidence(&live)).collect();
         let reaches_limit = !ended.is_empty() && brake.ended.len() + ended.len() >= CRASHES_MIN;
         if reaches_limit {
-            // After a power cut, the presence leases of all nodes end within a third of the TTL of one another. So after half a TTL,
-            // only live nodes are listed.
+            // Right after a power cut, dead nodes are still listed, and would make the cut look like the crash of one
+            // node. Their presence leases all end within a third of the TTL,
+            // so a listing after half a TTL has only live nodes.
             let ttl = on!(&self.plane, store => store.lease_ttl());
             tokio::select! {
                 () = self.env.sleep(ttl / 2) => {}
-                () = self.lifted(&brake.seat, found.revision) => return Ok(None),
+                () = self.until_replaced(&brake.seat, found.revision) => return Ok(None),
             }
-            live = self.live().await?;
+            live = self.live_processes().await?;
             let is_live = |process: &str| live.iter().any(|live| live.process == process);
             brake.ended.retain(|ended| !is_live(&ended.process));
             ended.retain(|at_work| at_work.is_evidence(&live) && !is_live(&at_work.process));
@@ -175,7 +202,8 @@ impl Shared {
             for AtWork { process, at, .. } in ended {
                 brake.add(Ended { process: process.clone(), at: *at });
             }
-            // Jitter starts the braked seats at different times, so the next crash identifies the guilty seat.
+            // One crash can brake several seats.
+            // Jitter restarts them one by one, so the next crash identifies the cause.
             let until = |wait: Duration| self.plane.time(&self.env).saturating_add(wait + self.env.jitter(wait / 4));
             brake.until = brake.wait().and_then(|wait| until(wait).ok());
         } else if !reaches_limit {
@@ -187,7 +215,7 @@ impl Shared {
         })
     }
 
-    async fn live(&self) -> Result<Vec<Live>, Error> {
+    async fn live_processes(&self) -> Result<Vec<Live>, Error> {
         let leases = on!(&self.plane, store => store.list("node").await);
         let leases = leases.map_err(|error| match error {
             engine::Error::Unknown(unknown) => Error::Unknown(unknown),
@@ -201,9 +229,9 @@ impl Shared {
     }
 
     /// Waits until the brake was replaced.
-    async fn lifted(&self, seat: &str, revision: u64) {
-        // Without a listener, the seat only looks less often.
-        let mut messages = self.plane.broadcast().listen(&subject(seat)).await.ok();
+    async fn until_replaced(&self, seat: &str, revision: u64) {
+        // If the subscription fails, the poll still finds the change.
+        let mut messages = self.plane.broadcast().listen(&retry_subject(seat)).await.ok();
         let mut reconnects = self.plane.broadcast().reconnects();
         loop {
             match on!(&self.plane, store => store.brakes().get(seat).await) {
@@ -217,13 +245,13 @@ impl Shared {
                     None => std::future::pending().await,
                 }
             };
-            unless(unless(reconnects.next(), message), self.env.sleep(LOOK_EVERY)).await;
+            unless(unless(reconnects.next(), message), self.env.sleep(BRAKE_POLL_INTERVAL)).await;
         }
     }
 }
 
-/// The subject of the message to the holder of a seat whose wait was lifted.
-fn subject(seat: &str) -> String {
+/// The subject on which [`retry`] notifies the seat's holder.
+fn retry_subject(seat: &str) -> String {
     format!("brakes.{seat}")
 }
 
@@ -234,12 +262,12 @@ fn subject(seat: &str) -> String {
 pub async fn retry(env: &Env, plane: &Plane, seat: &str) -> Result<bool, Error> {
     loop {
         let Some(row) = on!(plane, store => store.brakes().get(seat).await)? else { return Ok(false) };
-        // While a node checks the next crash, the seat waits, although `until` is unset or past.
+        // One crash below the limit, the seat may be waiting too: its holder takes half a TTL to verify the next crash.
         if !row.record.holds(env.wall()) && row.record.ended.len() + 1 < CRASHES_MIN {
             return Ok(false);
         }
         if let Change::Applied(_) = on!(plane, store => store.brakes().set(&Brake::none(seat), row.revision).await)? {
-            if let Err(unknown) = plane.broadcast().send(&subject(seat), bytes::Bytes::new()).await {
+            if let Err(unknown) = plane.broadcast().send(&retry_subject(seat), bytes::Bytes::new()).await {
                 tracing::debug!(seat, %unknown, "seat_retry_not_announced");
             }
             return Ok(true);

@@ -1,6 +1,6 @@
-//! What the node does with a seat that the balancer has claimed: it starts the seat's agent, and stops it.
+//! The node's side of the balancer: starts the task of each claimed seat, and ends a seat that the balancer recalls.
 //!
-//! Uses `work`. Tests: `seats/tests.rs`.
+//! Uses `work` and `paused_seats`. Tests: `seats/tests.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,34 +14,60 @@ use engine::tasks::{self, Task};
 use engine::{Coordination, Lease};
 use futures_util::future::BoxFuture;
 
-use super::pauses::Pauses;
-use super::work::work;
+use super::paused_seats::PausedSeats;
+use super::work::hold_seat;
 use super::{Block, End, Options, Seat};
 
-/// From how many nodes on the heartbeats of their watches cost more than the write that aligns them, and how often it is made.
-const ALIGN_FROM: usize = 8;
+/// From this many nodes on, the separate heartbeats of their watches cost the brokers more than a write that aligns
+/// them.
+const ALIGN_NODES_MIN: usize = 8;
+
+/// How often one node makes that write.
 const ALIGN_INTERVAL: Duration = Duration::from_secs(14);
 
-/// The agents of the seats that this node holds.
-pub(super) struct Agents<S: Store> {
+/// Starts and ends seats for the balancer. It knows the posture and the pauses, which can block a seat from its start.
+pub(super) struct SeatWorkload<S: Store> {
     fleet: Coordination<S>,
     env: Env,
     options: Options,
     pub(super) posture: Posture,
-    pub(super) pauses: Pauses,
-    /// When this node may align the fleet's watches of the pauses again, and the last such write.
-    align_at: Instant,
-    aligning: Option<Task<()>>,
+    pub(super) pauses: PausedSeats,
+    alignment: WatchAlignment,
 }
 
+/// Makes the heartbeats of all nodes' watches of the pauses coincide, so that they wake the brokers once.
+struct WatchAlignment {
+    /// The earliest time of the next write.
+    next_at: Instant,
+    /// The last write, which may still run.
+    write: Option<Task<()>>,
+}
+
+impl WatchAlignment {
+    fn write_if_due<S: Store>(&mut self, fleet: &Coordination<S>, now: Instant, nodes: usize) {
+        if now < self.next_at || nodes < ALIGN_NODES_MIN {
+            return;
+        }
+        self.next_at = now + ALIGN_INTERVAL;
+        let fleet = fleet.clone();
+        self.write = Some(tasks::spawn(async move {
+            if let Err(error) = fleet.pauses().align_watches().await {
+                tracing::debug!(%error, "watches_not_aligned");
+            }
+        }));
+    }
+}
+
+/// What the balancer keeps for each seat that this node holds.
 pub(super) struct HeldSeat {
     pub(super) seat: Seat,
     pub(super) lease: engine::lease::Lease,
 }
 
-impl<S: Store> Agents<S> {
-    pub(super) fn new(fleet: Coordination<S>, env: Env, options: Options, posture: Posture) -> Agents<S> {
-        Agents { align_at: env.now(), fleet, env, options, posture, pauses: Pauses::default(), aligning: None }
+impl<S: Store> SeatWorkload<S> {
+    pub(super) fn new(fleet: Coordination<S>, env: Env, options: Options, posture: Posture) -> SeatWorkload<S> {
+        let alignment = WatchAlignment { next_at: env.now(), write: None };
+        SeatWorkload { fleet, env, options, posture, pauses: PausedSeats::default(), alignment }
     }
 
     pub(super) fn admits_work(&self) -> bool {
@@ -49,7 +75,7 @@ impl<S: Store> Agents<S> {
     }
 }
 
-impl<S: Store> Workload<S> for Agents<S> {
+impl<S: Store> Workload<S> for SeatWorkload<S> {
     type Held = HeldSeat;
 
     fn start(
@@ -59,7 +85,7 @@ impl<S: Store> Workload<S> for Agents<S> {
         releases: Arc<Releases<S>>,
         is_leaving: bool,
     ) -> (HeldSeat, BoxFuture<'static, Ended>) {
-        let paused = self.pauses.holds(handle).then_some(Block::Paused);
+        let paused = self.pauses.blocks(handle).then_some(Block::Paused);
         let posture = (!self.admits_work()).then_some(Block::Posture);
         let seat = Seat::new(handle, lease.token(), paused.into_iter().chain(posture));
         if is_leaving {
@@ -67,7 +93,7 @@ impl<S: Store> Workload<S> for Agents<S> {
         }
         tracing::info!(seat = handle, token = seat.token(), "seat_claimed");
         let held = HeldSeat { seat: seat.clone(), lease: lease.handle().clone() };
-        let work = tasks::spawn(work(self.env.clone(), self.options.clone(), releases, lease, seat.clone()));
+        let work = tasks::spawn(hold_seat(self.env.clone(), self.options.clone(), releases, lease, seat.clone()));
         let ended = async move {
             let ended = work.join().await;
             match ended {
@@ -84,7 +110,7 @@ impl<S: Store> Workload<S> for Agents<S> {
     fn recall(&self, held: &HeldSeat, why: Recall) {
         held.seat.end(match why {
             Recall::Surplus => End::Moved,
-            // A node that cannot apply the company stops its turns: they follow the old one.
+            // A node that cannot apply the current company stops its turns at once, because they use an outdated one.
             Recall::Excluded if !self.admits_work() => End::Fenced,
             Recall::Excluded | Recall::Leaving => End::Voluntary,
             _ => unreachable!("this build knows every recall"),
@@ -96,18 +122,8 @@ impl<S: Store> Workload<S> for Agents<S> {
         Readiness::new(state.end.is_some(), !state.has_turn)
     }
 
-    /// In a large fleet, one node aligns the heartbeats of all watches of the pauses.
+    /// The balancer calls this on only one node of the fleet.
     fn swept_as_first(&mut self, nodes: usize) {
-        let now = self.env.now();
-        if now < self.align_at || nodes < ALIGN_FROM {
-            return;
-        }
-        self.align_at = now + ALIGN_INTERVAL;
-        let fleet = self.fleet.clone();
-        self.aligning = Some(tasks::spawn(async move {
-            if let Err(error) = fleet.pauses().align_watches().await {
-                tracing::debug!(%error, "watches_not_aligned");
-            }
-        }));
+        self.alignment.write_if_due(&self.fleet, self.env.now(), nodes);
     }
 }

@@ -1,4 +1,7 @@
-//! A seat that this node holds, as its deliveries and turns see it. Uses nothing else of the node. Tests: in this file.
+//! A seat that this node holds, as its deliveries and turns see it.
+//!
+//! The host blocks and ends the seat, and its turns read the result. Uses nothing else of the node. Tests: in this
+//! file.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,10 +11,10 @@ use tokio::sync::watch;
 
 /// A seat that this node holds. Clones share it.
 #[derive(Clone, Debug)]
-pub struct Seat(Arc<Inner>);
+pub struct Seat(Arc<SharedSeat>);
 
 #[derive(Debug)]
-struct Inner {
+struct SharedSeat {
     handle: String,
     token: u64,
     state: watch::Sender<State>,
@@ -30,7 +33,7 @@ pub enum Block {
     Lease,
 }
 
-/// How the node gives a seat up.
+/// How the node gives a seat up, from the mildest way to the strictest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
     /// The seat moves to a node with fewer seats. The running turn ends in its own time, and no other starts.
@@ -60,10 +63,10 @@ impl State {
 }
 
 impl Seat {
-    /// A seat that was just claimed. Its first renewal is due later, so only the `blocks` keep turns back.
+    /// A seat that was just claimed. Its turns may start at once, unless it has `blocks`.
     pub fn new(handle: impl Into<String>, token: u64, blocks: impl IntoIterator<Item = Block>) -> Seat {
         let state = State { blocks: blocks.into_iter().collect(), ..State::default() };
-        Seat(Arc::new(Inner {
+        Seat(Arc::new(SharedSeat {
             handle: handle.into(),
             token,
             state: watch::Sender::new(state),
@@ -93,13 +96,15 @@ impl Seat {
 
     /// Begins a turn, if one may start now. It runs until the result is dropped.
     pub fn begin_turn(&self) -> Option<RunningTurn> {
-        let begun = self.0.state.send_if_modified(|state| {
-            let begins = state.is_open();
-            state.has_turn |= begins;
-            self.0.turns.fetch_add(begins.into(), Ordering::Relaxed);
-            begins
+        let has_begun = self.0.state.send_if_modified(|state| {
+            if !state.is_open() {
+                return false;
+            }
+            state.has_turn = true;
+            self.0.turns.fetch_add(1, Ordering::Relaxed);
+            true
         });
-        begun.then(|| RunningTurn(self.clone()))
+        has_begun.then(|| RunningTurn(self.clone()))
     }
 
     /// Whether a turn that runs must stop. A turn asks this before each round and each write.
@@ -114,7 +119,7 @@ impl Seat {
         let _always = state.wait_for(|state| state.end == Some(End::Fenced)).await;
     }
 
-    /// Sets or lifts one reason.
+    /// Sets or lifts one reason why no turn may start.
     pub fn block(&self, block: Block, is_set: bool) {
         self.0.state.send_if_modified(|state| match is_set {
             true => state.blocks.insert(block),
@@ -122,7 +127,7 @@ impl Seat {
         });
     }
 
-    /// Gives the seat up. A fenced end stays one.
+    /// Gives the seat up. If it is ending already, the stricter of the two ends applies.
     pub fn end(&self, end: End) {
         self.0.state.send_if_modified(|state| {
             let next = state.end.max(Some(end));
@@ -138,7 +143,11 @@ pub struct RunningTurn(Seat);
 
 impl Drop for RunningTurn {
     fn drop(&mut self) {
-        self.0.0.state.send_modify(|state| state.has_turn = self.0.0.turns.fetch_sub(1, Ordering::Relaxed) > 1);
+        let RunningTurn(Seat(seat)) = self;
+        seat.state.send_modify(|state| {
+            let turns_before = seat.turns.fetch_sub(1, Ordering::Relaxed);
+            state.has_turn = turns_before > 1;
+        });
     }
 }
 

@@ -1,7 +1,7 @@
 //! Ends the process when its seat host stands still for longer than its leases last.
 //!
-//! Other nodes then hold its seats, and a late write could follow. The watchdog is an OS thread, because the runtime may be
-//! what stands still. Tests: in this file, and `engine/node/tests/node/run/frozen.rs`.
+//! Other nodes then hold its seats, and a late write could follow. The watchdog is an OS thread, because the runtime
+//! may be what stands still. Tests: in this file, and `engine/node/tests/node/run/frozen.rs`.
 
 use std::io;
 use std::process;
@@ -19,40 +19,40 @@ use crate::observe::log;
 /// The exit status of a process that the watchdog ended.
 pub const STATUS: u8 = 75;
 
-/// The longest time between two looks at the beats.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The longest time between two checks of the beat.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// The value of a beat that has ended.
 const ENDED: u64 = u64::MAX;
 
-/// When a duty last said that it is alive. Clones share it.
+/// The last sign of life of a loop, such as that of the seat host. Clones share it.
 #[derive(Clone)]
-pub struct Beat(Arc<Inner>);
+pub struct Beat(Arc<SharedBeat>);
 
-struct Inner {
+struct SharedBeat {
     env: Env,
     started: Instant,
     last_ms: AtomicU64,
 }
 
 impl Beat {
-    /// A duty that begins now.
+    /// The beat of a loop that begins now.
     pub fn new(env: Env) -> Beat {
         let started = env.now();
-        Beat(Arc::new(Inner { env, started, last_ms: AtomicU64::new(0) }))
+        Beat(Arc::new(SharedBeat { env, started, last_ms: AtomicU64::new(0) }))
     }
 
-    /// Says that the duty is alive.
+    /// Records a sign of life.
     pub fn now(&self) {
         self.0.last_ms.store(millis(self.since_start()), Ordering::Relaxed);
     }
 
-    /// Says that the duty has ended. It cannot stand still any more.
+    /// Records that the loop has ended, so that the watchdog expects no further beats.
     pub fn end(&self) {
         self.0.last_ms.store(ENDED, Ordering::Relaxed);
     }
 
-    /// The time since the last sign of life. `None` for a duty that has ended.
+    /// The time since the last sign of life. `None` for a loop that has ended.
     pub fn age(&self) -> Option<Duration> {
         self.last().map(|last| self.since_start().saturating_sub(last))
     }
@@ -71,23 +71,24 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(ENDED - 1)
 }
 
-/// What the watchdog does after a look.
+/// What the watchdog does after a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
-    /// Looks again.
+enum WatchdogAction {
+    /// Checks again later.
     Watch,
-    /// Stops looking, because the duty has ended.
+    /// Stops checking, because the loop has ended.
     StandDown,
     /// Ends the process, which stood still for this long.
     End(Duration),
 }
 
-/// Judges the last beat at `now`. The look before was at `looked`.
-fn judge(beat: Option<Duration>, looked: Duration, now: Duration, most: Duration) -> Verdict {
-    let Some(beat) = beat else { return Verdict::StandDown };
-    // A process that was frozen wakes with a fresh beat, so the watchdog's own gap counts too.
-    let lag = now.saturating_sub(beat.min(looked));
-    if lag > most { Verdict::End(lag) } else { Verdict::Watch }
+/// Judges the last beat. All times count from the creation of the [`Beat`].
+fn judge(beat: Option<Duration>, last_check: Duration, now: Duration, lag_max: Duration) -> WatchdogAction {
+    let Some(beat) = beat else { return WatchdogAction::StandDown };
+    // After the whole process was frozen, the host may beat before this thread wakes.
+    // So the gap between two checks counts too.
+    let lag = now.saturating_sub(beat.min(last_check));
+    if lag > lag_max { WatchdogAction::End(lag) } else { WatchdogAction::Watch }
 }
 
 /// The running watchdog. Dropping it disarms it.
@@ -97,30 +98,30 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Ends the process when the beat is older than `most`, the TTL of the leases.
+    /// Ends the process when the beat is older than `lag_max`, the TTL of the leases.
     ///
     /// # Errors
     /// When the system cannot create a thread.
-    pub fn start(beat: Beat, most: Duration) -> io::Result<Watchdog> {
+    pub fn start(beat: Beat, lag_max: Duration) -> io::Result<Watchdog> {
         let (disarm, disarmed) = mpsc::channel::<()>();
-        let mut looked = beat.since_start();
-        let every = LOOK_EVERY.min(most / 5);
-        let mut look = move || {
+        let mut last_check = beat.since_start();
+        let interval = CHECK_INTERVAL_MAX.min(lag_max / 5);
+        let mut check = move || {
             let now = beat.since_start();
-            judge(beat.last(), std::mem::replace(&mut looked, now), now, most)
+            judge(beat.last(), std::mem::replace(&mut last_check, now), now, lag_max)
         };
         #[cfg(all(test, target_os = "linux"))]
         if crate::sim::is_running() {
             let is_armed = move || disarmed.try_recv() == Err(mpsc::TryRecvError::Empty);
-            crate::sim::end_when(every, move || is_armed() && matches!(look(), Verdict::End(_)));
+            crate::sim::end_when(interval, move || is_armed() && matches!(check(), WatchdogAction::End(_)));
             return Ok(Watchdog { disarm: Some(disarm), thread: None });
         }
         let watch = move || {
-            while disarmed.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
-                match look() {
-                    Verdict::Watch => {}
-                    Verdict::StandDown => return tracing::info!("watchdog_stood_down"),
-                    Verdict::End(lag) => end(lag, most),
+            while disarmed.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                match check() {
+                    WatchdogAction::Watch => {}
+                    WatchdogAction::StandDown => return tracing::info!("watchdog_stood_down"),
+                    WatchdogAction::End(lag) => end(lag, lag_max),
                 }
             }
         };
@@ -140,11 +141,11 @@ impl Drop for Watchdog {
 }
 
 /// Ends the process without unwinding, because a destructor could wait for what stands still.
-fn end(lag: Duration, most: Duration) -> ! {
+fn end(lag: Duration, lag_max: Duration) -> ! {
     let lag = lag.as_secs_f32();
-    let most = most.as_secs_f32();
+    let lag_max = lag_max.as_secs_f32();
     let text = format!(
-        "crewlet: watchdog_ended_the_process: no progress for {lag:.1} s, longer than the lease TTL of {most:.1} s"
+        "crewlet: watchdog_ended_the_process: no progress for {lag:.1} s, longer than the lease TTL of {lag_max:.1} s"
     );
     log::say_as(tracing::Level::ERROR, "watchdog_ended_the_process", &text);
     log::flush();
@@ -158,11 +159,11 @@ mod tests {
     #[test]
     fn process_ends_after_an_old_beat_or_a_gap_between_two_looks() {
         let s = Duration::from_secs;
-        let judged = |beat, looked, now| judge(beat, s(looked), s(now), s(45));
-        assert_eq!(judged(Some(s(100)), 144, 145), Verdict::Watch);
-        assert_eq!(judged(Some(s(100)), 145, 146), Verdict::End(s(46)));
-        assert_eq!(judged(Some(s(160)), 100, 160), Verdict::End(s(60)));
-        assert_eq!(judged(None, 100, 160), Verdict::StandDown);
+        let judged = |beat, last_check, now| judge(beat, s(last_check), s(now), s(45));
+        assert_eq!(judged(Some(s(100)), 144, 145), WatchdogAction::Watch);
+        assert_eq!(judged(Some(s(100)), 145, 146), WatchdogAction::End(s(46)));
+        assert_eq!(judged(Some(s(160)), 100, 160), WatchdogAction::End(s(60)));
+        assert_eq!(judged(None, 100, 160), WatchdogAction::StandDown);
     }
 
     #[test]

@@ -1,6 +1,7 @@
-//! The task of one held seat.
+//! The task of one held seat: runs the seat's worker, fences it when the lease is lost, and releases the lease after
+//! it.
 //!
-//! The task lives as long as the seat's work, and releases the lease only after it. Tests: `seats/tests.rs`.
+//! Uses the host's [`Worker`](super::Worker). Tests: `seats/tests.rs`.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use engine::{Lease, Priority, tasks};
 use super::host::Options;
 use super::{End, Seat};
 
-/// Has a seat worked until it ends, and releases its lease.
-pub(super) async fn work<S: Store>(
+/// Returns when the worker has ended. Releasing the lease any earlier would let the seat run on two nodes.
+pub(super) async fn hold_seat<S: Store>(
     env: Env,
     options: Options,
     releases: Arc<Releases<S>>,
@@ -22,9 +23,9 @@ pub(super) async fn work<S: Store>(
 ) -> Ended {
     #[cfg(all(test, target_os = "linux"))]
     crate::sim::holds(&seat, lease.handle());
-    // A task of its own, so that a busy worker does not delay the fence.
-    let mut working = Box::pin(tasks::spawn(Priority::Work.run((options.worker)(seat.clone()))).join());
-    let overdue = async {
+    // The worker gets a task of its own. Otherwise a busy worker would delay the fence.
+    let mut worker = Box::pin(tasks::spawn(Priority::Work.run((options.worker)(seat.clone()))).join());
+    let fence_when_overdue = async {
         let mut state = seat.watch();
         drop(state.wait_for(|state| state.end >= Some(End::Voluntary)).await);
         env.sleep(options.turn_within).await;
@@ -32,20 +33,20 @@ pub(super) async fn work<S: Store>(
         std::future::pending::<()>().await;
     };
     let is_lost = tokio::select! {
-        () = &mut working => false,
+        () = &mut worker => false,
         () = lease.lost() => true,
-        () = overdue => unreachable!("it never ends"),
+        () = fence_when_overdue => unreachable!("it never ends"),
     };
     if is_lost {
         let ended = Ended::by_loss(&lease, &env);
         seat.end(End::Fenced);
-        working.await;
+        worker.await;
         return ended;
     }
     let ended = if seat.state().end.is_some() { Ended::Released } else { Ended::ByItself };
-    // Clones of the seat may be left.
+    // Other tasks may still have clones of the seat. They must not act on it after the release.
     seat.end(End::Fenced);
-    // On the heap, so that a held seat does not pay for the memory of its release.
+    // The box keeps the large future of the release out of this task, of which a node has one for each seat.
     if Box::pin(releases.release(lease)).await {
         tracing::info!(seat = seat.handle(), "seat_released");
     } else {

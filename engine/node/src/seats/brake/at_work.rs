@@ -1,4 +1,9 @@
-//! The fleet's record of the seats that this process works. Seats that begin together share one write. Tests: `brake/tests.rs`.
+//! The store's record of the seats that this process works.
+//!
+//! A seat begins only after the record names it, and seats that begin together share one write. The end of a seat's
+//! work can wait, so it usually shares the write of the next beginning.
+//!
+//! Uses the slot `changes`. Tests: `brake/tests.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,66 +17,73 @@ use tokio::sync::{Notify, watch};
 
 use crate::plane::{Plane, on};
 
-/// How long a seat waits for the write. Without it, a crash is not counted.
-const WRITE_WITHIN: Duration = Duration::from_secs(2);
+/// How long a seat waits for the write. It then begins anyway, and a crash may go uncounted.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the end of a turn waits for the next change, to share its write.
-const LINGER: Duration = Duration::from_secs(1);
+const END_WRITE_DELAY: Duration = Duration::from_secs(1);
 
 /// The seats at work, and the task that records them.
-pub(super) struct Seats {
+pub(super) struct SeatsAtWork {
     env: Env,
-    state: Arc<State>,
+    state: Arc<SharedRecord>,
     _writer: Task<()>,
 }
 
 #[derive(Default)]
-struct State {
-    /// The seats, each with how often it began, and the number of the last change.
-    now: Mutex<(BTreeMap<String, usize>, u64)>,
-    /// A change that waits for its write.
+struct SharedRecord {
+    current: Mutex<WorkCounts>,
+    /// Signals a change whose caller waits for the write.
     urgent: Notify,
-    /// A change that can wait.
+    /// Signals a change whose write can wait.
     later: Notify,
     /// The number of the last change in the record.
     written: watch::Sender<u64>,
 }
 
-/// A seat at work. Dropping it ends that.
+/// The seats at work now, which the record may not show yet.
+#[derive(Default)]
+struct WorkCounts {
+    /// How many start-ups and turns each seat runs.
+    by_seat: BTreeMap<String, usize>,
+    /// The number of the last change.
+    change: u64,
+}
+
+/// Keeps a seat recorded as at work until it is dropped.
 #[must_use = "the seat is at work only as long as this lives"]
 pub struct Working {
     seat: String,
-    state: Arc<State>,
+    state: Arc<SharedRecord>,
 }
 
 impl Drop for Working {
     fn drop(&mut self) {
-        let (seats, change) = &mut *self.state.now.lock();
-        *change += 1;
-        let count = seats.get_mut(&self.seat).map_or(0, |count| {
+        let mut current = self.state.current.lock();
+        current.change += 1;
+        if let Some(count) = current.by_seat.get_mut(&self.seat) {
             *count -= 1;
-            *count
-        });
-        if count == 0 {
-            seats.remove(&self.seat);
+            if *count == 0 {
+                current.by_seat.remove(&self.seat);
+            }
         }
         self.state.later.notify_one();
     }
 }
 
-impl Seats {
-    pub(super) fn new(env: Env, plane: Plane) -> Seats {
-        let state = Arc::<State>::default();
-        let writer = tasks::spawn(write(env.clone(), plane, state.clone()));
-        Seats { env, state, _writer: writer }
+impl SeatsAtWork {
+    pub(super) fn new(env: Env, plane: Plane) -> SeatsAtWork {
+        let state = Arc::<SharedRecord>::default();
+        let writer = tasks::spawn(write_record(env.clone(), plane, state.clone()));
+        SeatsAtWork { env, state, _writer: writer }
     }
 
     pub(super) async fn begin(&self, seat: &str) -> Working {
         let change = {
-            let (seats, change) = &mut *self.state.now.lock();
-            *seats.entry(seat.to_owned()).or_default() += 1;
-            *change += 1;
-            *change
+            let mut current = self.state.current.lock();
+            *current.by_seat.entry(seat.to_owned()).or_default() += 1;
+            current.change += 1;
+            current.change
         };
         let working = Working { seat: seat.to_owned(), state: self.state.clone() };
         self.until_written(change).await;
@@ -79,8 +91,8 @@ impl Seats {
     }
 
     /// Waits until the record has every change so far.
-    pub(super) async fn settle(&self) {
-        let change = self.state.now.lock().1;
+    pub(super) async fn flush(&self) {
+        let change = self.state.current.lock().change;
         self.until_written(change).await;
     }
 
@@ -88,28 +100,31 @@ impl Seats {
         self.state.urgent.notify_one();
         let mut written = self.state.written.subscribe();
         let is_written = written.wait_for(|written| *written >= change);
-        if self.env.within(self.env.now() + WRITE_WITHIN, is_written).await.is_err() {
+        if self.env.within(self.env.now() + WRITE_TIMEOUT, is_written).await.is_err() {
             tracing::debug!(change, "seats_at_work_not_written");
         }
     }
 }
 
 /// Writes the record after each change. It never ends.
-async fn write(env: Env, plane: Plane, state: Arc<State>) {
+async fn write_record(env: Env, plane: Plane, state: Arc<SharedRecord>) {
     let process = on!(&plane, store => store.owner().to_owned());
     let mut recorded = BTreeSet::new();
     loop {
-        let (seats, change) = {
-            let (seats, change) = &*state.now.lock();
-            (seats.keys().cloned().collect::<BTreeSet<_>>(), *change)
-        };
+        let seats: BTreeSet<String>;
+        let change;
+        {
+            let current = state.current.lock();
+            seats = current.by_seat.keys().cloned().collect();
+            change = current.change;
+        }
         if seats != recorded {
             let at_work = AtWork { process: process.clone(), seats, at: env.wall() };
             if let Err(error) = on!(&plane, store => store.brakes().begin(&at_work).await) {
                 tracing::debug!(%error, "seats_at_work_not_written");
-                // The write may have arrived, so the next one is sent in any case.
+                // The write is in doubt. No seat has an empty handle, so this value forces the next write.
                 recorded = [String::new()].into();
-                env.sleep(LINGER / 2 + env.jitter(LINGER / 2)).await;
+                env.sleep(END_WRITE_DELAY / 2 + env.jitter(END_WRITE_DELAY / 2)).await;
                 continue;
             }
             recorded = at_work.seats;
@@ -120,14 +135,14 @@ async fn write(env: Env, plane: Plane, state: Arc<State>) {
             () = state.later.notified() => {
                 tokio::select! {
                     () = state.urgent.notified() => {}
-                    () = linger(&env, &plane) => {}
+                    () = delay_end_write(&env, &plane) => {}
                 }
             }
         }
     }
 }
 
-/// On a busy node, the next turns begin with the burst of the next second.
-async fn linger(env: &Env, plane: &Plane) {
-    if plane.bursts().is_busy() { plane.bursts().next_second().await } else { env.sleep(LINGER).await }
+/// Waits for a turn whose write this one can share. On a busy node, turns begin with the burst of the next second.
+async fn delay_end_write(env: &Env, plane: &Plane) {
+    if plane.bursts().is_busy() { plane.bursts().next_second().await } else { env.sleep(END_WRITE_DELAY).await }
 }

@@ -1,7 +1,12 @@
-//! Writes a revision and activates it: first its body, then the fleet's pointer.
+//! Activates a document: stores it as a revision, and then moves the fleet's pointer to that revision.
 //!
-//! The node's history has the revision before the pointer moves. It becomes the node's own active revision only afterwards, so
-//! a write that lost stays history. Uses the fleet's configuration slot. Tests: `control/tests`.
+//! Two operators can activate at the same time. If both wrote to one key, a node could read one's pointer with the
+//! other's body. So each revision has a key of its own, and one compare-and-set of the pointer decides which is active.
+//!
+//! The node adds the revision to its history before the pointer moves, and marks it as active only afterwards. A
+//! revision that loses the conflict therefore stays in the history.
+//!
+//! Uses the fleet's configuration slot. Tests: `control/tests/activation.rs`.
 
 use std::time::Duration;
 
@@ -17,7 +22,7 @@ use serde_json::{Value, json};
 use super::accept::accept;
 use super::document::{Content, TEXT_BYTES_MAX, TextError};
 use super::reconcile::ACTIVATED;
-use super::{Control, Shared, fetch};
+use super::{Control, SharedControl, fetch};
 use crate::api::config::NOTHING_TO_CONFIRM;
 use crate::local::{Active, LocalError, Revision};
 use crate::plane::on;
@@ -53,13 +58,29 @@ impl AuthorKind {
 /// The condition of a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Expect {
-    /// None. Of two changes, the later one stands.
+    /// No condition. Of two concurrent changes, the later one stays active.
     #[default]
     Any,
     /// This revision is active.
     Revision(String),
     /// No revision was activated yet.
     Absent,
+}
+
+impl Expect {
+    /// Refuses a pointer that does not meet the condition.
+    pub(super) fn check(&self, current: Option<&Target>) -> Result<(), ActivateError> {
+        match (self, current) {
+            (Expect::Revision(expected), Some(current)) if *expected != current.revision => {
+                Err(ActivateError::Advanced { current: current.revision.clone() })
+            }
+            (Expect::Revision(_), None) => Err(ActivateError::none_active()),
+            (Expect::Absent, Some(current)) => {
+                Err(ActivateError::AlreadyConfigured { current: current.revision.clone() })
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// A document to activate.
@@ -172,6 +193,14 @@ impl ActivateError {
         ActivateError::NotFound("no revision is active yet".to_owned())
     }
 
+    /// The error of a failed listing of the fleet's nodes.
+    pub(super) fn of_listing(error: engine::Error) -> ActivateError {
+        match error {
+            engine::Error::Unknown(unknown) => ActivateError::Unknown(unknown),
+            error => ActivateError::NotFound(error.to_string()),
+        }
+    }
+
     /// Whether this node cannot read a stored document, now or later.
     pub(super) fn is_about_content(&self) -> bool {
         matches!(self, ActivateError::Seal(_) | ActivateError::Text(_) | ActivateError::Problems(_))
@@ -190,8 +219,8 @@ impl From<Error> for ActivateError {
 /// The field of a node's presence that names the newest document version that its build knows.
 pub const COMPANY_VERSION: &str = "company_version";
 
-/// A sealed body may have this much less than a record, so that a copy of it fits with its line.
-const LINE_BYTES: usize = 1536;
+/// The room that a sealed body leaves in a record. The copy for an undo has a header line before the body.
+const COPY_HEADER_BYTES: usize = 1536;
 
 /// Seals a document. Refuses one that a node could not open again, or that the fleet's store cannot hold.
 pub(super) fn seal_document(keyring: &Keyring, content: &Content) -> Result<Bytes, ActivateError> {
@@ -201,7 +230,7 @@ pub(super) fn seal_document(keyring: &Keyring, content: &Content) -> Result<Byte
     // A few bytes of YAML can stand for many of JSON.
     check("the document", content.text.len(), TEXT_BYTES_MAX)?;
     let body = content.seal(keyring)?;
-    check("the sealed document", body.len(), engine::store::VALUE_BYTES_MAX - LINE_BYTES)?;
+    check("the sealed document", body.len(), engine::store::VALUE_BYTES_MAX - COPY_HEADER_BYTES)?;
     Ok(body)
 }
 
@@ -211,18 +240,28 @@ impl Control {
     /// # Errors
     /// See [`ActivateError`]. Only [`ActivateError::Unknown`] can still become active.
     pub async fn activate(&self, change: Change) -> Result<Activated, ActivateError> {
-        self.0.write(change).await
+        self.0.write_revision(change).await
     }
 }
 
-impl Shared {
-    pub(super) async fn pointer(&self) -> Result<Option<Target>, Unknown> {
+/// The stored form of the active revision.
+pub(super) struct ActiveBody {
+    /// The sealed bytes.
+    pub(super) body: Bytes,
+    /// An error if this node cannot open the body. Other nodes may have the key.
+    pub(super) content: Result<Content, SealError>,
+}
+
+impl SharedControl {
+    /// Reads the fleet's pointer. `None` before the first activation.
+    pub(super) async fn read_pointer(&self) -> Result<Option<Target>, Unknown> {
         let target = on!(&self.deps.plane, store => store.config().target().await)?;
-        self.see(target.as_ref());
+        self.note_pointer(target.as_ref());
         Ok(target)
     }
 
-    pub(super) async fn write(&self, change: Change) -> Result<Activated, ActivateError> {
+    /// The body of [`Control::activate`].
+    pub(super) async fn write_revision(&self, change: Change) -> Result<Activated, ActivateError> {
         let company = if change.known { Company::adopt(&change.document)? } else { accept(&change.document)? };
         let mut warnings: Vec<String> = company.warnings().iter().map(ToString::to_string).collect();
         drop(company);
@@ -230,40 +269,37 @@ impl Shared {
         let version = company::version(&change.document);
         // The parsed form is many times larger than the text, and the apply parses the text again.
         drop(change.document);
-        let mut current = self.pointer().await?;
-        match (&change.expect, &current) {
-            (Expect::Revision(expected), Some(current)) if *expected != current.revision => {
-                return Err(ActivateError::Advanced { current: current.revision.clone() });
-            }
-            (Expect::Revision(_), None) => return Err(ActivateError::none_active()),
-            (Expect::Absent, Some(current)) => {
-                return Err(ActivateError::AlreadyConfigured { current: current.revision.clone() });
-            }
-            _ => {}
-        }
-        // A revision that cannot be read counts as different. The new one replaces it.
-        let is_same = |there: Result<Content, SealError>| there.is_ok_and(|there| there.text == content.text);
+        let mut current = self.read_pointer().await?;
+        change.expect.check(current.as_ref())?;
+
+        // 1. Unchanged content gets no new revision. The active one is activated again.
         while let Some(active) = &current
-            && self.content(active).await.is_ok_and(|(_, there)| is_same(there))
+            && self.has_content(active, &content).await
         {
-            let mut own = vec![format!("the content is that of revision {}, which is active again", active.revision)];
-            own.extend(change.confirm_within.map(|_| NOTHING_TO_CONFIRM.to_owned()));
-            match self.again(active, [&own[..], &warnings[..]].concat(), &change.author).await {
+            let mut all_warnings =
+                vec![format!("the content is that of revision {}, which is active again", active.revision)];
+            all_warnings.extend(change.confirm_within.map(|_| NOTHING_TO_CONFIRM.to_owned()));
+            all_warnings.extend(warnings.iter().cloned());
+            match self.activate_again(active, all_warnings, &change.author).await {
                 Err(ActivateError::Lost { .. } | ActivateError::Advanced { .. }) if change.expect == Expect::Any => {
-                    current = self.pointer().await?;
+                    current = self.read_pointer().await?;
                 }
                 activated => return activated,
             }
         }
+
+        // 2. Refuse what the fleet cannot undo, cannot read, or has undone before.
         if change.confirm_within.is_some() && current.is_none() {
             return Err(ActivateError::NotFound("there is no earlier revision to return to".to_owned()));
         }
         self.check_builds(version).await?;
         if !change.again
-            && let Some(revision) = self.undone(&content).await?
+            && let Some(revision) = self.undone_with_content(&content).await?
         {
             return Err(ActivateError::Undone { revision });
         }
+
+        // 3. Add the revision to this node's history.
         let env = &self.deps.env;
         let id = format!("cfg-{:016x}", self.deps.env.random());
         let revision = Revision {
@@ -277,11 +313,14 @@ impl Shared {
             body: seal_document(&self.deps.keyring, &content)?,
         };
         self.deps.local.add_revision(revision.clone()).await?;
+
+        // 4. Write the trial and the copy for an undo, and move the pointer.
         loop {
-            // Each attempt writes both anew, because another activation deletes older ones.
+            // Each attempt writes both records again,
+            // because the activation that won the conflict may have deleted them.
             if let Some(within) = change.confirm_within {
                 let seconds = u32::try_from(within.as_nanos().div_ceil(1_000_000_000)).unwrap_or(u32::MAX);
-                self.arm(&id, &content, Trial::Armed(seconds)).await?;
+                self.write_trial(&id, &content, Trial::Armed(seconds)).await?;
             }
             if let Some(current) = &current
                 && let Err(error) = self.keep_for_undo(current, &id).await
@@ -296,33 +335,43 @@ impl Shared {
                 expect_absent: current.is_none(),
                 ..Proposal::new(&*id, fetch::origin(&revision))
             };
-            let published =
-                self.publish(&proposal, revision.body.clone(), env.wall(), &content.summary, &change.author.name).await;
+            let published = self
+                .move_and_announce(&proposal, revision.body.clone(), env.wall(), &content.summary, &change.author.name)
+                .await;
             match published {
-                // Without a condition, the later of two changes stands. Its undo returns to the other one.
-                Err(ActivateError::Lost { .. }) if change.expect == Expect::Any => current = self.pointer().await?,
+                // A change without a condition follows the one that won the conflict. An undo then returns to that one.
+                Err(ActivateError::Lost { .. }) if change.expect == Expect::Any => {
+                    current = self.read_pointer().await?
+                }
                 activated => return Ok(Activated { warnings, ..activated? }),
             }
         }
     }
 
+    /// Whether the active revision has this content.
+    /// An unreadable one counts as different, so that a new one replaces it.
+    async fn has_content(&self, current: &Target, content: &Content) -> bool {
+        let Ok(ActiveBody { content: Ok(active), .. }) = self.open_active(current).await else { return false };
+        active.text == content.text
+    }
+
     /// Activates a revision whose body exists already, if it is still the current one.
-    pub(super) async fn again(
+    pub(super) async fn activate_again(
         &self,
         current: &Target,
         warnings: Vec<String>,
         author: &Author,
     ) -> Result<Activated, ActivateError> {
-        let (body, content) = self.content(current).await?;
+        let ActiveBody { body, content } = self.open_active(current).await?;
         let summary = content.map(|content| content.summary).unwrap_or_default();
         let expect = Some(current.revision.clone());
         let proposal = Proposal { expect, ..Proposal::new(&*current.revision, current.origin.clone()) };
-        let activated = self.publish(&proposal, body, self.deps.env.wall(), &summary, &author.name).await?;
+        let activated = self.move_and_announce(&proposal, body, self.deps.env.wall(), &summary, &author.name).await?;
         Ok(Activated { warnings, ..activated })
     }
 
     /// Moves the pointer, and then tells the fleet. `by` is the operator or node that asked for it.
-    pub(super) async fn publish(
+    pub(super) async fn move_and_announce(
         &self,
         proposal: &Proposal,
         body: Bytes,
@@ -334,6 +383,7 @@ impl Shared {
         Ok(self.announce(target, summary).await)
     }
 
+    /// The compare-and-set that makes a revision active, and gives it its epoch.
     pub(super) async fn move_pointer(
         &self,
         proposal: &Proposal,
@@ -345,13 +395,13 @@ impl Shared {
         let target = match activation {
             Activation::Activated(target) => target,
             Activation::Conflict(current) => {
-                self.see(Some(&current));
+                self.note_pointer(Some(&current));
                 let current = current.revision;
                 let stored = proposal.revision.clone();
                 return Err(ActivateError::Lost { current, stored });
             }
         };
-        self.see(Some(&target));
+        self.note_pointer(Some(&target));
         let Target { revision, epoch, .. } = &target;
         tracing::info!(revision, epoch, by, author = proposal.origin.author, "config_activated");
         self.changes.note(Kind::ConfigActivated, [&**revision], format!("epoch {epoch}, by {by}"));
@@ -362,13 +412,13 @@ impl Shared {
     pub(super) async fn announce(&self, target: Target, summary: &str) -> Activated {
         let Target { revision, epoch, activated_at, .. } = target;
         let own = Active { revision: revision.clone(), activated_at, epoch: Some(epoch) };
-        // The reconciler repairs it after the apply.
+        // If this write fails, the reconciler repeats it after the apply.
         if let Err(error) = self.deps.local.set_active(&own).await {
             tracing::warn!(%error, revision, "local_revision_not_aligned");
         }
-        self.wake.notify_one();
+        self.poll_now.notify_one();
         let nudge = json!({"revision": revision, "summary": summary}).to_string();
-        // Without it, the other nodes read the pointer at their next poll.
+        // If this message is lost, the other nodes find the activation at their next poll.
         if let Err(unknown) = self.deps.plane.broadcast().send(ACTIVATED, nudge.into()).await {
             tracing::warn!(%unknown, "config_nudge_not_sent");
         }
@@ -379,16 +429,16 @@ impl Shared {
     }
 
     /// The company of the active revision.
-    pub(super) async fn company(&self, current: &Target) -> Result<Company, ActivateError> {
-        Ok(Company::adopt(&self.content(current).await?.1?.document()?)?)
+    pub(super) async fn open_company(&self, current: &Target) -> Result<Company, ActivateError> {
+        Ok(Company::adopt(&self.open_active(current).await?.content?.document()?)?)
     }
 
-    /// The body of the active revision, and its content if this node can open it.
-    pub(super) async fn content(&self, current: &Target) -> Result<(Bytes, Result<Content, SealError>), ActivateError> {
+    /// Reads the active revision from this node's history, or else from the store.
+    pub(super) async fn open_active(&self, current: &Target) -> Result<ActiveBody, ActivateError> {
         match self.deps.local.revision(&current.revision).await {
             Ok(Some(own)) => {
                 if let Ok(content) = Content::open(&self.deps.keyring, &own.body) {
-                    return Ok((own.body, Ok(content)));
+                    return Ok(ActiveBody { body: own.body, content: Ok(content) });
                 }
             }
             Ok(None) => {}
@@ -397,7 +447,7 @@ impl Shared {
         match on!(&self.deps.plane, store => store.config().payload(&current.revision).await)? {
             Payload::Body(body) => {
                 let content = Content::open(&self.deps.keyring, &body);
-                Ok((body, content))
+                Ok(ActiveBody { body, content })
             }
             Payload::NotCurrent(other) => {
                 let current = other.map(|other| other.revision).unwrap_or_default();
@@ -406,29 +456,31 @@ impl Shared {
         }
     }
 
-    /// Refuses a document that some live node would not read as a whole.
+    /// Refuses a document of this version if a live node runs an older build, which would ignore a part of it.
     pub(super) async fn check_builds(&self, version: u32) -> Result<(), ActivateError> {
         if version <= 1 {
             return Ok(());
         }
-        let older = self.deps.plane.nodes_before(version).await.map_err(|error| match error {
-            engine::Error::Unknown(unknown) => ActivateError::Unknown(unknown),
-            error => ActivateError::NotFound(error.to_string()),
-        })?;
+        let older = self.deps.plane.nodes_before(version).await.map_err(ActivateError::of_listing)?;
         if older.is_empty() { Ok(()) } else { Err(ActivateError::OlderNodes(older)) }
     }
 
     /// Keeps the current revision where an undo of `next` finds it.
     pub(super) async fn keep_for_undo(&self, current: &Target, next: &str) -> Result<(), ActivateError> {
-        let (body, _) = self.content(current).await?;
+        let body = self.open_active(current).await?.body;
         let Target { revision, epoch, origin, activated_at } = current.clone();
         let copy = KeptRecord { was: EarlierActivation { revision, epoch, activated_at, origin }, body };
         Ok(on!(&self.deps.plane, store => store.config().keep(Keep::Before(next), &copy).await)?)
     }
 
-    /// Writes what is known about a revision's trial.
-    pub(super) async fn arm(&self, revision: &str, content: &Content, state: Trial) -> Result<(), ActivateError> {
-        let record = TrialRecord { revision: revision.to_owned(), state, content: self.mark(content)? };
+    /// Records that a revision is on trial, or that it was undone.
+    pub(super) async fn write_trial(
+        &self,
+        revision: &str,
+        content: &Content,
+        state: Trial,
+    ) -> Result<(), ActivateError> {
+        let record = TrialRecord { revision: revision.to_owned(), state, content: self.sealed_digest(content)? };
         Ok(on!(&self.deps.plane, store => store.config().set_trial(&record).await)?)
     }
 }

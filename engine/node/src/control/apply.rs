@@ -1,7 +1,10 @@
-//! Applies a revision: builds everything first, which changes nothing, and then replaces the company in one step.
+//! Applies a revision on this node.
 //!
-//! Every stage has a deadline, so that one that hangs becomes a failure and the next activation is applied. Uses `stage` and
-//! `fetch`. Tests: `control/tests`.
+//! An apply can fail at any stage. If each stage changed the node, a failure would leave half of a company. So the node
+//! first builds the whole new company beside the old one, and then switches in one step. Each stage has a timeout, so
+//! that a stage that hangs cannot block the next activation.
+//!
+//! Uses `stage` and `fetch`. Tests: `control/tests/apply.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -19,7 +22,7 @@ use engine::slots::config::Target;
 use jiff::Timestamp;
 use zeroize::Zeroizing;
 
-use super::Shared;
+use super::SharedControl;
 use super::document::Content;
 use super::stage::Stage;
 use crate::local::{Active, LocalError};
@@ -29,11 +32,11 @@ use crate::runtime::Applied;
 use crate::runtime::values::Values;
 use crate::support::race::unless;
 
-/// Why an attempt failed that has no result.
+/// The error of an attempt that an earlier process began and never ended.
 const CRASHED: &str = "the process ended during the apply";
 
 /// How long the event of an apply waits for the parts after the epoch. The next apply waits as long.
-const PARTS_WITHIN: Duration = Duration::from_secs(1);
+const LATE_STAGES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A revision to build.
 pub(super) struct Candidate {
@@ -43,14 +46,14 @@ pub(super) struct Candidate {
 
 /// Why a revision was not applied.
 #[derive(Debug)]
-pub(super) enum Failed {
-    /// The store was away. That says nothing about the revision.
+pub(super) enum ApplyError {
+    /// The store gave no answer. That says nothing about the revision, so it is no failed attempt.
     Undecided(Unknown),
     /// This node cannot apply it. Nothing has changed.
     Refused(Refusal),
 }
 
-/// What a node cannot apply, and how far it came.
+/// Why a node cannot apply a revision, and which stages it finished.
 #[derive(Debug, Default)]
 pub(super) struct Refusal {
     /// One sentence with all faults.
@@ -61,91 +64,120 @@ pub(super) struct Refusal {
     pub(super) stages: Vec<Stage>,
 }
 
-impl Failed {
+impl ApplyError {
     /// A failure before the first stage.
-    pub(super) fn early(what: &str, faults: Vec<String>) -> Failed {
-        Failed::Refused(Refusal { error: format!("{what}: {}", faults.join("; ")), faults, stages: Vec::new() })
+    pub(super) fn early(what: &str, faults: Vec<String>) -> ApplyError {
+        ApplyError::Refused(Refusal { error: format!("{what}: {}", faults.join("; ")), faults, stages: Vec::new() })
     }
 }
 
-impl Shared {
-    /// One attempt at the current epoch, and everything that others learn about it.
-    pub(super) async fn attempt(&self, target: &Target) {
+/// A successful apply.
+struct AppliedRevision {
+    /// The finished stages, up to [`Stage::Epoch`].
+    stages: Vec<Stage>,
+    /// The revision in the form in which the store keeps the last one that a node applied.
+    copy: KeptRecord,
+}
+
+impl SharedControl {
+    /// Makes one attempt at the current epoch, and reports its result.
+    ///
+    /// The database records the attempt's beginning and end,
+    /// so that the next process can count an apply that killed this one.
+    pub(super) async fn attempt_apply(&self, target: &Target) {
         let epoch = target.epoch;
         let local = &self.deps.local;
-        // Without the database, an apply that ends the process is not counted. That is no reason to serve an old company.
+        // If the database fails, a crash goes uncounted. That is no reason to serve an old company.
         let crashed = local.begin_attempt(epoch).await.unwrap_or_else(|error| {
             tracing::warn!(%error, epoch, "apply_attempt_not_recorded");
             0
         });
-        let is_left = self.count_crashes(epoch, crashed);
-        let applied = if is_left {
-            self.note(Event::Began(epoch));
-            self.decide();
+        let has_attempt_left = self.count_crashes(epoch, crashed);
+        let result = if has_attempt_left {
+            self.track(Event::Began(epoch));
+            self.decide_posture();
             Box::pin(self.apply(target)).await
         } else {
-            Err(Failed::early("apply", vec![format!("{CRASHED}, {crashed} times")]))
+            Err(ApplyError::early("apply", vec![format!("{CRASHED}, {crashed} times")]))
         };
-        if let Err(error) = local.end_attempt(epoch, applied.is_ok()).await {
+        if let Err(error) = local.end_attempt(epoch, result.is_ok()).await {
             tracing::warn!(%error, epoch, "apply_attempt_not_recorded");
         }
-        let counted = self.counted(epoch, target.activated_at);
-        let (status, error, mut stages, copy) = match applied {
-            Ok((stages, copy)) => {
-                self.state.lock().faults.clear();
-                // The activation that a node finds at its start tells how long the node was stopped.
-                if self.state.lock().initial != Some(epoch) {
-                    let took = target.activated_at.duration_until(self.deps.env.wall());
-                    CONVERGE_SECONDS.observe(took.as_secs_f64().max(0.0));
-                }
-                tracing::info!(epoch, revision = target.revision, "config_applied");
-                (ApplyStatus::Ok, String::new(), stages, Some(copy))
-            }
-            Err(Failed::Undecided(unknown)) => {
-                self.note(Event::Undecided(counted));
+
+        let tracked_epoch = self.epoch_since_restore(epoch, target.activated_at);
+        match result {
+            Ok(applied) => self.after_success(target, applied).await,
+            Err(ApplyError::Undecided(unknown)) => {
+                self.track(Event::Undecided(tracked_epoch));
                 tracing::warn!(epoch, revision = target.revision, %unknown, "config_apply_undecided");
-                self.finish(epoch).await;
-                return;
+                self.publish_result(epoch).await;
             }
-            Err(Failed::Refused(Refusal { error, faults, stages })) => {
-                if is_left {
-                    self.note(Event::Failed { epoch: counted, error: error.clone() });
+            Err(ApplyError::Refused(refusal)) => {
+                // Without an attempt, `count_crashes` has tracked all failures already.
+                if has_attempt_left {
+                    self.track(Event::Failed { epoch: tracked_epoch, error: refusal.error.clone() });
                 }
-                self.state.lock().faults = faults;
-                self.check_references.notify_one();
-                tracing::error!(epoch, revision = target.revision, error, "config_apply_failed");
-                (ApplyStatus::Error, error, stages, None)
+                self.after_refusal(target, refusal).await;
             }
-        };
-        let result = if status == ApplyStatus::Ok { "ok" } else { "error" };
-        APPLIES.add(&[result], 1);
-        let report = StatusRecord { epoch, revision: target.revision.clone(), status, error };
-        self.state.lock().report = Some(report.clone());
-        self.finish(epoch).await;
-        if status == ApplyStatus::Ok {
-            stages.extend(self.taken_over().await);
         }
+    }
+
+    async fn after_success(&self, target: &Target, AppliedRevision { mut stages, copy }: AppliedRevision) {
+        let epoch = target.epoch;
+        self.state.lock().faults.clear();
+        // For the activation that a node finds at its start,
+        // this time would only measure how long the node was stopped.
+        if self.state.lock().epoch_at_start != Some(epoch) {
+            let took = target.activated_at.duration_until(self.deps.env.wall());
+            CONVERGE_SECONDS.observe(took.as_secs_f64().max(0.0));
+        }
+        tracing::info!(epoch, revision = target.revision, "config_applied");
+        APPLIES.add(&["ok"], 1);
+
+        let report = self.set_report(target, ApplyStatus::Ok, String::new());
+        self.publish_result(epoch).await;
+        stages.extend(self.finished_late_stages().await);
         self.record_apply(&report, &stages).await;
-        if let Some(copy) = copy {
-            self.realign(target).await;
-            // Only a node that joins while the pointer names a bad revision needs the copy.
-            if let Err(error) = on!(&self.deps.plane, store => store.config().keep(Keep::Proven, &copy).await) {
-                tracing::warn!(%error, "proven_revision_not_kept");
-            }
-            // The node that sends the schedules' messages may never apply this revision.
-            if let Some(applied) = self.deps.runtime.current()
-                && let Err(error) = start_schedules(&self.deps.plane, &applied).await
-            {
-                tracing::warn!(%error, "schedule_starts_unknown");
-            }
-        } else if self.deps.runtime.current().is_none() {
+
+        self.align_local_revision(target).await;
+        // A node that joins while the pointer names a bad revision serves this copy.
+        if let Err(error) = on!(&self.deps.plane, store => store.config().keep(Keep::Proven, &copy).await) {
+            tracing::warn!(%error, "proven_revision_not_kept");
+        }
+        // Every node records the schedules, because the node that sends their messages may never apply this revision.
+        if let Some(applied) = self.deps.runtime.current()
+            && let Err(error) = start_schedules(&self.deps.plane, &applied).await
+        {
+            tracing::warn!(%error, "schedule_starts_unknown");
+        }
+    }
+
+    async fn after_refusal(&self, target: &Target, Refusal { error, faults, stages }: Refusal) {
+        let epoch = target.epoch;
+        self.state.lock().faults = faults;
+        self.check_references.notify_one();
+        tracing::error!(epoch, revision = target.revision, error, "config_apply_failed");
+        APPLIES.add(&["error"], 1);
+
+        let report = self.set_report(target, ApplyStatus::Error, error);
+        self.publish_result(epoch).await;
+        self.record_apply(&report, &stages).await;
+
+        if self.deps.runtime.current().is_none() {
             Box::pin(self.serve_last_good(target)).await;
         }
     }
 
-    /// Counts the applies that ended the process before. Returns whether an attempt is left.
+    /// Sets what this node reports to its peers from now on.
+    fn set_report(&self, target: &Target, status: ApplyStatus, error: String) -> StatusRecord {
+        let report = StatusRecord { epoch: target.epoch, revision: target.revision.clone(), status, error };
+        self.state.lock().report = Some(report.clone());
+        report
+    }
+
+    /// Tracks each apply that killed an earlier process as a failed attempt. Returns whether an attempt is left.
     fn count_crashes(&self, epoch: u64, crashed: u32) -> bool {
-        let now = self.now();
+        let now = self.uptime();
         let crashed = usize::try_from(crashed).unwrap_or(usize::MAX);
         let mut state = self.state.lock();
         for _ in state.tracker.inputs().failures.len()..crashed.min(ATTEMPTS_MAX) {
@@ -154,23 +186,22 @@ impl Shared {
         state.tracker.inputs().failures.len() < ATTEMPTS_MAX
     }
 
-    /// Tells the node and its peers how an attempt ended.
-    async fn finish(&self, epoch: u64) {
-        if self.preview().evidence.failures.is_empty() {
-            self.decide();
-        } else {
-            // The failure means little without the peers' reports.
-            self.read_plane().await;
-            self.decide();
+    /// Decides the posture after an attempt, and writes the node's status for its peers.
+    async fn publish_result(&self, epoch: u64) {
+        if !self.preview_posture().evidence.failures.is_empty() {
+            // After a failure, the posture depends on whether a peer has applied the epoch.
+            self.read_posture_inputs().await;
         }
-        self.stamp().await;
+        self.decide_posture();
+        self.write_status().await;
         // Another activation may have come during this attempt.
         if self.target.borrow().as_ref().is_some_and(|newest| newest.epoch != epoch) {
-            self.wake.notify_one();
+            self.poll_now.notify_one();
         }
     }
 
-    async fn apply(&self, target: &Target) -> Result<(Vec<Stage>, KeptRecord), Failed> {
+    /// Fetches the revision, builds its company, and switches to it.
+    async fn apply(&self, target: &Target) -> Result<AppliedRevision, ApplyError> {
         let was = EarlierActivation {
             revision: target.revision.clone(),
             epoch: target.epoch,
@@ -180,35 +211,42 @@ impl Shared {
         let (body, content) = self.fetch(target).await?;
         let mut stages = Vec::new();
         let next = self.build(&Candidate { was: was.clone(), content }, &mut stages).await?;
-        self.take_over(next);
+        self.switch_company(next);
         stages.push(Stage::Epoch);
-        Ok((stages, KeptRecord { was, body }))
+        Ok(AppliedRevision { stages, copy: KeptRecord { was, body } })
     }
 
-    /// Builds a company. Changes nothing on this node.
-    pub(super) async fn build(&self, candidate: &Candidate, stages: &mut Vec<Stage>) -> Result<Arc<Applied>, Failed> {
+    /// Builds a company, and adds each finished stage to `stages`. Changes nothing on this node.
+    pub(super) async fn build(
+        &self,
+        candidate: &Candidate,
+        stages: &mut Vec<Stage>,
+    ) -> Result<Arc<Applied>, ApplyError> {
         let Candidate { was, content } = candidate;
         let revision = &was.revision;
         let document = content.document();
-        let document =
-            document.map_err(|error| Failed::early(&format!("parse revision {revision}"), vec![error.to_string()]))?;
-        // A newer build may have written it, so its keys are ignored.
+        let document = document
+            .map_err(|error| ApplyError::early(&format!("parse revision {revision}"), vec![error.to_string()]))?;
+        // `adopt` ignores unknown keys, because a newer build may have written the document.
         let company = Company::adopt(&document).map_err(|problems| {
             let faults = problems.all().iter().map(ToString::to_string).collect();
-            Failed::early(&format!("revision {revision} is not a runnable company"), faults)
+            ApplyError::early(&format!("revision {revision} is not a runnable company"), faults)
         })?;
         drop(document);
         self.build_company(was, company, stages).await
     }
 
-    /// As [`Shared::build`], for a document that was read already.
+    /// As [`SharedControl::build`], for a document that was read already.
     pub(super) async fn build_company(
         &self,
         was: &EarlierActivation,
         company: Company,
         stages: &mut Vec<Stage>,
-    ) -> Result<Arc<Applied>, Failed> {
-        let values = self.stage(Stage::Secrets, stages, self.values()).await?.map_err(Failed::Undecided)?;
+    ) -> Result<Arc<Applied>, ApplyError> {
+        let values = self
+            .within_stage_timeout(Stage::Secrets, stages, self.read_values())
+            .await?
+            .map_err(ApplyError::Undecided)?;
         stages.push(Stage::Secrets);
         values.warn_of_stray_bytes(&company);
         let missing = values.missing(&company);
@@ -224,63 +262,79 @@ impl Shared {
             values,
         });
         for part in self.options.parts.iter().filter(|part| part.stage() < Stage::Epoch) {
-            let built = self.stage(part.stage(), stages, part.apply(&next)).await?;
+            let built = self.within_stage_timeout(part.stage(), stages, part.apply(&next)).await?;
             built.map_err(|faults| refused(part.stage(), faults, stages))?;
-            push(stages, part.stage());
+            push_once(stages, part.stage());
         }
         Ok(next)
     }
 
     /// Replaces the company. From here on, nothing fails the apply.
-    fn take_over(&self, next: Arc<Applied>) {
-        let epoch = self.counted(next.epoch, next.activated_at);
+    fn switch_company(&self, next: Arc<Applied>) {
+        let epoch = self.epoch_since_restore(next.epoch, next.activated_at);
         {
             let mut state = self.state.lock();
             let parts = self.options.parts.iter().enumerate();
-            state.behind = parts.filter(|(_, part)| part.stage() > Stage::Epoch).map(|(index, _)| index).collect();
+            state.pending_parts =
+                parts.filter(|(_, part)| part.stage() > Stage::Epoch).map(|(index, _)| index).collect();
             self.parts_asked.send_replace(false);
             self.deps.runtime.publish(next);
         }
-        self.note(Event::Applied(epoch));
-        self.decide();
+        self.track(Event::Applied(epoch));
+        self.decide_posture();
     }
 
-    /// The stages after the epoch whose parts have all taken over the current company, in their order.
-    async fn taken_over(&self) -> BTreeSet<Stage> {
+    /// Waits briefly for the parts after [`Stage::Epoch`].
+    /// Returns the stages whose parts have all taken over the company.
+    async fn finished_late_stages(&self) -> BTreeSet<Stage> {
         let env = &self.deps.env;
         let parts = &self.options.parts;
         let mut asked = self.parts_asked.subscribe();
         // A part that is slower stays out of the list.
-        let _in_time = env.within(env.now() + PARTS_WITHIN, async { drop(asked.wait_for(|asked| *asked).await) }).await;
-        let behind: Vec<Stage> = self.state.lock().behind.iter().map(|index| parts[*index].stage()).collect();
-        parts.iter().map(|part| part.stage()).filter(|stage| *stage > Stage::Epoch && !behind.contains(stage)).collect()
+        let _in_time =
+            env.within(env.now() + LATE_STAGES_TIMEOUT, async { drop(asked.wait_for(|asked| *asked).await) }).await;
+        let pending: Vec<Stage> = self.state.lock().pending_parts.iter().map(|index| parts[*index].stage()).collect();
+        parts
+            .iter()
+            .map(|part| part.stage())
+            .filter(|stage| *stage > Stage::Epoch && !pending.contains(stage))
+            .collect()
     }
 
-    /// An epoch as the current count has it: 0 for one from before the store was restored to an older state.
-    fn counted(&self, epoch: u64, activated_at: Timestamp) -> u64 {
+    /// Returns `epoch`, or 0 if the store was restored to an older state since that activation.
+    ///
+    /// A restored store repeats epochs.
+    /// An epoch from before the restore would otherwise look newer than the current one.
+    fn epoch_since_restore(&self, epoch: u64, activated_at: Timestamp) -> u64 {
         let restored = |newest: &Target| newest.epoch <= epoch && newest.activated_at > activated_at;
         if self.target.borrow().as_ref().is_some_and(restored) { 0 } else { epoch }
     }
 
-    /// Lets the parts take over each company. A slow one holds up neither the posture nor the next apply.
-    pub(super) async fn follow(&self) {
+    /// Runs the stages after [`Stage::Epoch`] for each company, and retries those that failed.
+    ///
+    /// It is a loop of its own, so that a slow part delays neither the posture nor the next apply.
+    pub(super) async fn parts_loop(&self) {
         let mut companies = self.deps.runtime.watch();
         loop {
-            self.catch_up().await;
-            unless(companies.changed(), self.deps.env.sleep(self.interval())).await;
+            self.ask_pending_parts().await;
+            unless(companies.changed(), self.deps.env.sleep(self.next_poll_interval())).await;
         }
     }
 
     /// Asks the parts that have not taken over the current company.
-    async fn catch_up(&self) {
-        let (behind, current) = {
+    async fn ask_pending_parts(&self) {
+        let pending;
+        let current;
+        {
+            // Under the lock, both belong to the same company.
             let state = self.state.lock();
-            (state.behind.clone(), self.deps.runtime.current())
-        };
+            pending = state.pending_parts.clone();
+            current = self.deps.runtime.current();
+        }
         let Some(current) = current else { return };
-        for index in behind {
+        for index in pending {
             let part = &self.options.parts[index];
-            let asked = self.stage(part.stage(), &[], part.apply(&current)).await;
+            let asked = self.within_stage_timeout(part.stage(), &[], part.apply(&current)).await;
             let mut state = self.state.lock();
             // The next round asks every part about the newer company.
             if !self.deps.runtime.current().is_some_and(|newest| Arc::ptr_eq(&newest, &current)) {
@@ -288,16 +342,16 @@ impl Shared {
             }
             let error = match asked {
                 Ok(Ok(())) => {
-                    state.behind.retain(|left| *left != index);
+                    state.pending_parts.retain(|left| *left != index);
                     continue;
                 }
                 Ok(Err(faults)) => faults.join("; "),
-                Err(Failed::Refused(refusal)) => refusal.error,
-                Err(Failed::Undecided(unknown)) => unknown.to_string(),
+                Err(ApplyError::Refused(refusal)) => refusal.error,
+                Err(ApplyError::Undecided(unknown)) => unknown.to_string(),
             };
             tracing::warn!(stage = %part.stage(), epoch = current.epoch, error, "part_behind_the_company");
         }
-        // The lock keeps a newer company from coming in between.
+        // The lock prevents a switch to a newer company between the check and the signal.
         let _state = self.state.lock();
         if self.deps.runtime.current().is_some_and(|newest| Arc::ptr_eq(&newest, &current)) {
             self.parts_asked.send_replace(true);
@@ -305,15 +359,23 @@ impl Shared {
     }
 
     /// Runs the work of a stage within its deadline.
-    async fn stage<T>(&self, stage: Stage, done: &[Stage], work: impl Future<Output = T>) -> Result<T, Failed> {
+    async fn within_stage_timeout<T>(
+        &self,
+        stage: Stage,
+        done: &[Stage],
+        work: impl Future<Output = T>,
+    ) -> Result<T, ApplyError> {
         let env = &self.deps.env;
         let within = self.options.stage_within;
         let worked = env.within(env.now() + within, work).await;
         worked.map_err(|_| refused(stage, vec![format!("not done within {} s", within.as_secs())], done))
     }
 
-    /// Reads the fleet's secrets, by a quorum: a missing one would fail the revision, or let the environment replace it.
-    pub(super) async fn values(&self) -> Result<Values, Unknown> {
+    /// Reads the values of references: the fleet's secrets, and this process's variables.
+    ///
+    /// It lists by a quorum. A stale listing could lack a secret,
+    /// which would fail the apply or let a variable replace it.
+    pub(super) async fn read_values(&self) -> Result<Values, Unknown> {
         let secrets = on!(&self.deps.plane, store => store.secrets().list_by_quorum().await)?;
         let opened = secrets.into_iter().map(|row| {
             let secret = row.record;
@@ -327,7 +389,10 @@ impl Shared {
         Ok(Values::new(opened.collect::<BTreeMap<_, _>>(), self.options.environment.clone()))
     }
 
-    /// Serves an earlier revision, because `target` does not apply and the node serves none.
+    /// Serves an earlier revision, on a node that has no company and has not applied `target`.
+    ///
+    /// It takes the first that builds: this node's last one, the last one that any node applied,
+    /// or the one before `target`.
     pub(super) async fn serve_last_good(&self, target: &Target) {
         let mut candidates = Vec::new();
         match self.last_applied().await {
@@ -350,12 +415,12 @@ impl Shared {
             if (&was.revision, was.activated_at) == (&target.revision, target.activated_at) {
                 continue;
             }
-            was.epoch = self.counted(was.epoch, was.activated_at);
+            was.epoch = self.epoch_since_restore(was.epoch, was.activated_at);
             let revision = was.revision.clone();
             let epoch = was.epoch;
             match self.build(&candidate, &mut Vec::new()).await {
                 Ok(next) => {
-                    self.take_over(next);
+                    self.switch_company(next);
                     tracing::warn!(revision, epoch, current, "earlier_revision_served");
                     return;
                 }
@@ -385,20 +450,20 @@ pub(crate) async fn start_schedules(plane: &Plane, applied: &Applied) -> Result<
     on!(plane, store => store.config().start_schedules(applied.activated_at, &digests).await)
 }
 
-fn refused(stage: Stage, faults: Vec<String>, done: &[Stage]) -> Failed {
-    // Another part of the same stage may have succeeded.
+fn refused(stage: Stage, faults: Vec<String>, done: &[Stage]) -> ApplyError {
+    // The failed stage is not finished, even if another of its parts has succeeded.
     let stages = done.iter().copied().filter(|done| *done != stage).collect();
-    Failed::Refused(Refusal { error: format!("apply: {stage}: {}", faults.join("; ")), faults, stages })
+    ApplyError::Refused(Refusal { error: format!("apply: {stage}: {}", faults.join("; ")), faults, stages })
 }
 
-/// Several parts can share a stage.
-fn push(stages: &mut Vec<Stage>, stage: Stage) {
+/// Lists a stage once, although several parts can share it.
+fn push_once(stages: &mut Vec<Stage>, stage: Stage) {
     if stages.last() != Some(&stage) {
         stages.push(stage);
     }
 }
 
-/// Whether a failed read says something about the record, and not only about the store's state.
+/// Whether a read failed because the record is unreadable. A retry then fails too, unlike after an outage.
 pub(super) fn is_about_the_record(cause: &Cause) -> bool {
     matches!(cause, Cause::Garbage(_) | Cause::Undecodable(_))
 }

@@ -1,7 +1,10 @@
-//! Finds out what a node starts with: the fleet's revision, its own newer one, or a company file.
+//! Decides which revision a node starts with: the fleet's, a newer one of its own, or a company file.
 //!
-//! A node that joins a fleet never rolls it back: it publishes its own revision only over an older pointer, and a file only
-//! where nothing was activated. Uses `activate`. Tests: `control/tests`.
+//! An operator can change a stopped node's configuration, and the fleet must get that change. But a node that returns
+//! after a long time must not roll the fleet back. So a node publishes its own revision only over an older pointer. It
+//! activates a company file only in a fleet without a revision, unless the operator asked for an import.
+//!
+//! Uses `activate`. Tests: `control/tests/boot.rs`.
 
 use std::time::Duration;
 
@@ -18,12 +21,12 @@ use super::activate::{ActivateError, Author, AuthorKind, Change, Expect};
 use super::apply::is_about_the_record;
 use super::document::{self, Content, Format, TextError};
 use super::secrets::purpose;
-use super::{SecretError, Shared, fetch};
+use super::{SecretError, SharedControl, fetch};
 use crate::local::{Active, BootstrapSecret, Revision};
 use crate::plane::on;
 
-/// The longest wait between two reads of a store that is away.
-const RETRY_MAX: Duration = Duration::from_secs(5);
+/// The longest wait between two reads of a store that does not answer.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// A company file that was given at the start.
 #[derive(Clone)]
@@ -58,19 +61,25 @@ pub enum BootError {
     Seed(ActivateError),
 }
 
-impl Shared {
+/// A [`Seed`] after parsing. A parse error ends the start only if the node needs the document.
+struct ParsedSeed {
+    document: Result<Value, TextError>,
+    import: bool,
+}
+
+impl SharedControl {
     pub(super) async fn boot(&self) -> Result<(), BootError> {
         let env = &self.deps.env;
         let within = self.options.boot_within;
-        let seed = self.options.seed.as_ref();
-        let seed = seed.map(|seed| (read(seed), seed.import));
-        if let Some((Err(error), true)) = seed {
+        let seed =
+            self.options.seed.as_ref().map(|seed| ParsedSeed { document: parse_seed(seed), import: seed.import });
+        if let Some(ParsedSeed { document: Err(error), import: true }) = seed {
             return Err(error.into());
         }
         let began = env.now();
-        let mut retry = Backoff::new(Duration::from_millis(250), RETRY_MAX);
+        let mut retry = Backoff::new(Duration::from_millis(250), RETRY_DELAY_MAX);
         let target = loop {
-            match self.settle(seed.as_ref()).await {
+            match self.publish_offline_changes(seed.as_ref()).await {
                 Ok(target) => break target,
                 Err(ActivateError::Unknown(unknown)) if is_about_the_record(&unknown.cause) => {
                     return Err(BootError::Unreadable(unknown));
@@ -86,29 +95,31 @@ impl Shared {
             }
             retry.wait(env).await;
         };
-        // A fleet with a company does not use the file, which an older release may have accepted.
-        if let Some((Err(error), _)) = seed {
+        // A fleet that has a company ignores the file.
+        // So a file that only an older release accepted does not stop an upgrade.
+        if let Some(ParsedSeed { document: Err(error), .. }) = seed {
             let Some(target) = &target else { return Err(error.into()) };
             tracing::warn!(active = target.revision, %error, "company_seed_ignored");
         }
-        self.state.lock().initial = target.as_ref().map(|target| target.epoch);
-        self.serve_own(target.as_ref()).await;
+        self.state.lock().epoch_at_start = target.as_ref().map(|target| target.epoch);
+        self.serve_last_applied(target.as_ref()).await;
         Ok(())
     }
 
-    /// Gives the fleet what changed while this node was stopped. The secrets come first, because the revision may use them.
-    async fn settle(&self, seed: Option<&(Result<Value, TextError>, bool)>) -> Result<Option<Target>, ActivateError> {
+    /// Gives the fleet what changed while this node was stopped.
+    /// The secrets come first, because the revision may use them.
+    async fn publish_offline_changes(&self, seed: Option<&ParsedSeed>) -> Result<Option<Target>, ActivateError> {
         self.move_secrets().await?;
-        let target = self.settle_pointer().await?;
-        if let Some((Ok(document), import)) = seed {
-            self.plant(document, *import, target.as_ref()).await?;
+        let target = self.offer_own_revision().await?;
+        if let Some(ParsedSeed { document: Ok(document), import }) = seed {
+            self.activate_seed(document, *import, target.as_ref()).await?;
         }
         Ok(target)
     }
 
     /// The pointer, after this node has offered its own revision if that is newer.
-    async fn settle_pointer(&self) -> Result<Option<Target>, Unknown> {
-        let target = self.pointer().await?;
+    async fn offer_own_revision(&self) -> Result<Option<Target>, Unknown> {
+        let target = self.read_pointer().await?;
         let own = match self.deps.local.active().await {
             Ok(own) => own,
             Err(error) => {
@@ -129,26 +140,27 @@ impl Shared {
             && let Some(why) = self.refusal_of_removal(&stored, fleet).await?
         {
             tracing::error!(own = own.revision, fleet = fleet.revision, why, "local_revision_refused");
-            return self.pointer().await;
+            return self.read_pointer().await;
         }
         let proposal = Proposal {
             expect: target.as_ref().map(|target| target.revision.clone()),
             expect_absent: target.is_none(),
             ..Proposal::new(&*own.revision, fetch::origin(&stored))
         };
-        // A command may have sealed it with a key that other nodes lack. A body that does not open here may open there.
+        // An offline command may have sealed the body with a key that other nodes lack, so it is sealed again. A body
+        // that this node cannot open is published unchanged, because other nodes may have its key.
         let body = match self.deps.keyring.reseal(document::PURPOSE, &stored.body) {
             Ok(Some(body)) => body,
             Ok(None) | Err(_) => stored.body,
         };
-        match self.publish(&proposal, body, own.activated_at, &stored.summary, &stored.author).await {
+        match self.move_and_announce(&proposal, body, own.activated_at, &stored.summary, &stored.author).await {
             Ok(activated) => {
                 tracing::info!(revision = activated.revision, epoch = activated.epoch, "local_revision_published");
             }
             Err(ActivateError::Unknown(unknown)) => return Err(unknown),
             Err(error) => tracing::info!(%error, own = own.revision, "local_revision_superseded"),
         }
-        self.pointer().await
+        self.read_pointer().await
     }
 
     /// Whether this is an offline import without consent, which no command has compared with the fleet's revision.
@@ -174,8 +186,8 @@ impl Shared {
 
     /// Why a revision needs the operator's consent to replace the fleet's.
     async fn refusal_of_removal(&self, stored: &Revision, fleet: &Target) -> Result<Option<String>, Unknown> {
-        let before = match self.content(fleet).await {
-            Ok((_, content)) => content.ok(),
+        let before = match self.open_active(fleet).await {
+            Ok(active) => active.content.ok(),
             Err(ActivateError::Unknown(unknown)) if !is_about_the_record(&unknown.cause) => return Err(unknown),
             Err(error) => return Ok(Some(error.to_string())),
         };
@@ -191,9 +203,14 @@ impl Shared {
     }
 
     /// Activates the company file where nothing is active, or where the operator asked to import it.
-    async fn plant(&self, document: &Value, import: bool, target: Option<&Target>) -> Result<(), ActivateError> {
+    async fn activate_seed(
+        &self,
+        document: &Value,
+        import: bool,
+        target: Option<&Target>,
+    ) -> Result<(), ActivateError> {
         if let Some(target) = target {
-            match self.content(target).await.and_then(|(_, content)| Ok(content?.document()?)) {
+            match self.open_active(target).await.and_then(|active| Ok(active.content?.document()?)) {
                 Ok(active) if active == *document => return Ok(()),
                 Err(ActivateError::Unknown(unknown)) if !is_about_the_record(&unknown.cause) => {
                     return Err(unknown.into());
@@ -215,7 +232,7 @@ impl Shared {
             again: import,
             known: false,
         };
-        match self.write(change).await {
+        match self.write_revision(change).await {
             Ok(activated) => {
                 activated.warnings.iter().for_each(|note| tracing::warn!(note, "company_seed_warning"));
                 Ok(())
@@ -232,8 +249,9 @@ impl Shared {
         }
     }
 
-    /// Serves what this node applied last until the fleet's revision is applied. Where both are the same, the first poll is it.
-    async fn serve_own(&self, target: Option<&Target>) {
+    /// Serves this node's last revision until it has applied the fleet's.
+    /// If both are the same, the first poll applies it.
+    async fn serve_last_applied(&self, target: Option<&Target>) {
         let applied = self.deps.local.applied().await.ok().flatten();
         if let (Some(applied), Some(target)) = (applied, target)
             && (applied.revision != target.revision || applied.activated_at != target.activated_at)
@@ -288,7 +306,7 @@ impl Shared {
 }
 
 /// `_summary` belongs to a request, so the node drops it as `crewlet config apply` does.
-fn read(seed: &Seed) -> Result<Value, TextError> {
+fn parse_seed(seed: &Seed) -> Result<Value, TextError> {
     let mut document = document::read(&seed.text, seed.format)?;
     document.as_object_mut().map(|entries| entries.remove("_summary"));
     Ok(document)

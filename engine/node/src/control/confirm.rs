@@ -1,17 +1,21 @@
-//! Confirms the company for the turns that wait after a lost connection, and limits their wait.
+//! Holds turns back after a lost connection, until a poll has confirmed that the node's company is current.
 //!
-//! The wait only covers a lost message. What a node does while it cannot apply a revision is the posture's decision. Uses
-//! [`crate::runtime`]. Tests: `control/tests/confirm.rs`.
+//! A node that was disconnected may have missed a nudge, and would run turns with an outdated company until its next
+//! poll. Reading the pointer in each turn would cost a request. So turns wait for a poll only after a sign of lost
+//! messages. If the poll finds a revision that the node cannot apply, the wait ends too, and the posture decides.
+//!
+//! Uses [`crate::runtime`]. Tests: `control/tests/confirm.rs`.
 
 use coordproto::answer::Unknown;
 
-use super::Shared;
+use super::SharedControl;
 use super::apply::is_about_the_record;
 use crate::runtime::Signs;
 
-impl Shared {
-    /// Lets turns run after a poll that began at `signs`, if another poll would tell them no more.
-    pub(super) fn confirm(&self, signs: Signs, polled: &Result<(), Unknown>) {
+impl SharedControl {
+    /// Lets the waiting turns run, unless another poll could change the company.
+    /// `signs` are those from before this poll.
+    pub(super) fn release_waiting_turns(&self, signs: Signs, polled: &Result<(), Unknown>) {
         let is_settled = match polled {
             Ok(()) => !self.is_behind() || !self.state.lock().tracker.inputs().failures.is_empty(),
             Err(unknown) => is_about_the_record(&unknown.cause),
@@ -21,15 +25,16 @@ impl Shared {
         }
     }
 
-    /// Takes a failed read of the pointer as a sign that messages are lost, unless the store has answered it.
-    pub(super) fn doubt(&self, unknown: &Unknown) {
+    /// Counts a failed read of the pointer as a sign of lost messages,
+    /// unless the store replied with an unreadable record.
+    pub(super) fn note_failed_read(&self, unknown: &Unknown) {
         if !is_about_the_record(&unknown.cause) {
             self.deps.runtime.doubts().unread();
         }
     }
 
     /// Ends each wait of turns after the posture's grace. It runs beside the poll, because an apply can hang.
-    pub(super) async fn limit_waits(&self) {
+    pub(super) async fn limit_turn_waits(&self) {
         let env = &self.deps.env;
         let doubts = self.deps.runtime.doubts();
         let grace = self.options.timing.grace();

@@ -1,7 +1,7 @@
 //! The durable record of every apply, on every node that keeps data.
 //!
-//! The status rows forget a node within a minute. The event log is what a review reads, so each node's events are stored by
-//! its peers too. Uses [`crate::local`] and [`crate::cluster::custody`]. Tests: `control/tests`.
+//! The status rows forget a node within a minute. The event log is what a review reads, so each node's events are
+//! stored by its peers too. Uses [`crate::local`] and [`crate::cluster::custody`]. Tests: `control/tests`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use coordproto::record::status::{ApplyStatus, StatusRecord, cut};
 use jiff::SignedDuration;
 
 use super::stage::Stage;
-use super::{Dependencies, Shared, reload, secrets, trial};
+use super::{Dependencies, SharedControl, reload, secrets, trial};
 use crate::api::payload::{Payload, RevisionApplied};
 use crate::cluster::custody::{CatchUp, EVENTS, Events};
 use crate::local::{OPERATOR_ACTION, TRIGGER_SKIPPED, TURN_ENDED};
@@ -35,7 +35,7 @@ pub(crate) const EVENT_TYPES: [&str; 9] = [
 const KEPT_FOR: SignedDuration = SignedDuration::from_hours(90 * 24);
 
 /// How often it deletes older ones.
-const SWEEP_EVERY: Duration = Duration::from_secs(24 * 3600);
+const EVENT_SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The longest error in an event, in bytes. An event above the broker's limit would be lost as a whole.
 const ERROR_BYTES_MAX: usize = 64 << 10;
@@ -48,7 +48,7 @@ impl Dependencies {
     }
 }
 
-impl Shared {
+impl SharedControl {
     /// Records how an apply ended.
     pub(super) async fn record_apply(&self, report: &StatusRecord, stages: &[Stage]) {
         let revision = &report.revision;
@@ -65,11 +65,11 @@ impl Shared {
             false => format!("{revision} applied at epoch {epoch}"),
             true => format!("{revision} not applied at epoch {epoch}: {}", cut(&report.error, 200)),
         };
-        self.record(APPLIED, failed, summary, payload).await;
+        self.record_event(APPLIED, failed, summary, payload).await;
     }
 
     /// Records an event here, and sends it to the other nodes.
-    pub(super) async fn record(&self, kind: &str, failed: bool, summary: String, payload: Payload) {
+    pub(super) async fn record_event(&self, kind: &str, failed: bool, summary: String, payload: Payload) {
         self.deps.events(&self.options.node).record(kind, failed, summary, payload).await;
     }
 
@@ -91,7 +91,7 @@ impl Shared {
                 }
             }
         };
-        tokio::join!(record, catch_up.run(|| self.interval()));
+        tokio::join!(record, catch_up.run(|| self.next_poll_interval()));
     }
 
     /// Deletes what is older than [`KEPT_FOR`], at the start and then daily.
@@ -102,7 +102,7 @@ impl Shared {
                 Ok(deleted) => tracing::debug!(deleted, "events_swept"),
                 Err(error) => tracing::warn!(%error, "events_not_swept"),
             }
-            env.sleep(SWEEP_EVERY).await;
+            env.sleep(EVENT_SWEEP_INTERVAL).await;
         }
     }
 }

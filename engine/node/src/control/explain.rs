@@ -1,21 +1,21 @@
-//! Explains the posture of any node, in its own words.
+//! Explains the posture of any node, for `crewlet explain`.
 //!
-//! The asked node answers over the fleet's messages. For one that does not answer, its last report speaks. Uses
+//! It asks that node over the fleet's broadcast, and falls back to the node's last status record. Uses
 //! [`coordproto::posture`]. Tests: `control/tests`.
 
 use std::time::Duration;
 
 use coordproto::record::status::ApplyStatus;
 
-use super::{ActivateError, Control, Shared};
+use super::{ActivateError, Control, SharedControl};
 use crate::api::node::Explained;
 use crate::plane::ask::json;
 use crate::plane::on;
 
-const EXPLAIN: &str = "config.explain";
+const EXPLAIN_SUBJECT: &str = "config.explain";
 
 /// How long a node may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Control {
     /// Explains a node's posture. `None` when neither the node nor a report of it is there.
@@ -25,9 +25,9 @@ impl Control {
     pub async fn explain(&self, node: &str) -> Result<Option<Explained>, ActivateError> {
         let shared = &self.0;
         let decision = match shared.deps.plane.live_nodes().await {
-            _ if node == shared.options.node => Some(shared.preview()),
+            _ if node == shared.options.node => Some(shared.preview_posture()),
             Ok(live) if !live.iter().any(|live| live == node) => None,
-            Ok(_) | Err(_) => shared.topic(EXPLAIN).ask_one(node.to_owned().into(), ANSWER_WITHIN).await,
+            Ok(_) | Err(_) => shared.topic(EXPLAIN_SUBJECT).ask_one(node.to_owned().into(), EXPLAIN_TIMEOUT).await,
         };
         if let Some(decision) = decision {
             let text = decision.explain(node);
@@ -46,10 +46,10 @@ impl Control {
     }
 }
 
-impl Shared {
+impl SharedControl {
     /// Answers questions about this node.
     pub(super) async fn answer_explains(&self) {
-        let answer = |node| async move { (node == self.options.node).then(|| json(&self.preview())) };
-        self.topic(EXPLAIN).serve(answer, |unknown| tracing::debug!(%unknown, "explain_not_answered")).await;
+        let answer = |node| async move { (node == self.options.node).then(|| json(&self.preview_posture())) };
+        self.topic(EXPLAIN_SUBJECT).serve(answer, |unknown| tracing::debug!(%unknown, "explain_not_answered")).await;
     }
 }

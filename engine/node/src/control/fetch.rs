@@ -6,21 +6,21 @@ use bytes::Bytes;
 use coordproto::record::config::Origin;
 use engine::slots::config::{Payload, Target};
 
-use super::Shared;
-use super::apply::{Failed, is_about_the_record};
+use super::SharedControl;
+use super::apply::{ApplyError, is_about_the_record};
 use super::document::Content;
 use crate::local::{LocalError, Revision};
 use crate::plane::on;
 use crate::seal::{fleet, sealed_with};
 
-impl Shared {
+impl SharedControl {
     /// The body of the current revision, and its content.
-    pub(super) async fn fetch(&self, target: &Target) -> Result<(Bytes, Content), Failed> {
+    pub(super) async fn fetch(&self, target: &Target) -> Result<(Bytes, Content), ApplyError> {
         let id = &*target.revision;
         let keyring = &self.deps.keyring;
         match self.deps.local.revision(id).await {
             Ok(Some(own)) => {
-                // The fleet's copy may be sealed with a newer key than this node's own.
+                // If the node's copy does not open, the fleet's may, because a rekey seals it with a newer key.
                 if let Ok(content) = Content::open(keyring, &own.body) {
                     return Ok((own.body, content));
                 }
@@ -32,14 +32,14 @@ impl Shared {
             Ok(Payload::Body(body)) => body,
             // The node now knows the newer pointer, and polls again at once.
             Ok(Payload::NotCurrent(newer)) => {
-                self.see(newer.as_ref());
+                self.note_pointer(newer.as_ref());
                 let cause = coordproto::answer::Cause::Stale { answered: target.epoch, known: target.epoch + 1 };
-                return Err(Failed::Undecided(coordproto::answer::Unknown::settled("fetch revision", id, cause)));
+                return Err(ApplyError::Undecided(coordproto::answer::Unknown::settled("fetch revision", id, cause)));
             }
             Err(unknown) if is_about_the_record(&unknown.cause) => {
-                return Err(Failed::early(&format!("fetch revision {id}"), vec![unknown.to_string()]));
+                return Err(ApplyError::early(&format!("fetch revision {id}"), vec![unknown.to_string()]));
             }
-            Err(unknown) => return Err(Failed::Undecided(unknown)),
+            Err(unknown) => return Err(ApplyError::Undecided(unknown)),
         };
         if sealed_with(&body).is_some_and(|key| !keyring.key_ids().iter().any(|own| own == key)) {
             // The fleet may have added the key a moment ago.
@@ -47,11 +47,11 @@ impl Shared {
             if let Err(coordproto::answer::Error::Unknown(unknown)) = learnt
                 && !is_about_the_record(&unknown.cause)
             {
-                return Err(Failed::Undecided(unknown));
+                return Err(ApplyError::Undecided(unknown));
             }
         }
         let content = Content::open(keyring, &body)
-            .map_err(|error| Failed::early(&format!("open revision {id}"), vec![error.to_string()]))?;
+            .map_err(|error| ApplyError::early(&format!("open revision {id}"), vec![error.to_string()]))?;
         // A full disk must not keep a node on an old company. The next poll adopts the revision.
         if let Err(error) = self.adopt(target, &content, body.clone()).await {
             tracing::warn!(%error, revision = id, "revision_not_adopted");

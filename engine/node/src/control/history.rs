@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::accept::accept;
 use super::activate::{ActivateError, Activated, Author, Change, Expect};
 use super::document::Content;
-use super::{Control, Shared};
+use super::{Control, SharedControl};
 use crate::local::RevisionRow;
 
 /// A revision without its credentials.
@@ -26,8 +26,8 @@ impl Control {
     /// # Errors
     /// As [`Control::activate`].
     pub async fn active(&self) -> Result<Option<RedactedRevision>, ActivateError> {
-        let Some(current) = self.0.pointer().await? else { return Ok(None) };
-        let mut document = self.0.content(&current).await?.1?.document()?;
+        let Some(current) = self.0.read_pointer().await? else { return Ok(None) };
+        let mut document = self.0.open_active(&current).await?.content?.document()?;
         redact(&mut document);
         Ok(Some(RedactedRevision { revision: current.revision, document }))
     }
@@ -90,8 +90,8 @@ impl Control {
     /// [`ActivateError::AlreadyActive`] for one that would change nothing.
     pub async fn revert(&self, id: &str, author: Author, expect: Expect) -> Result<Activated, ActivateError> {
         let (row, document) = self.0.stored(id).await?;
-        if let Some(current) = self.0.pointer().await?
-            && let (_, Ok(active)) = self.0.content(&current).await?
+        if let Some(current) = self.0.read_pointer().await?
+            && let Ok(active) = self.0.open_active(&current).await?.content
             && active.document().is_ok_and(|active| active == document)
         {
             return Err(ActivateError::AlreadyActive { revision: id.to_owned(), current: current.revision });
@@ -120,11 +120,11 @@ impl Control {
         if !may_have_masks(document) {
             return Ok(());
         }
-        let before = match self.0.pointer().await? {
+        let before = match self.0.read_pointer().await? {
             Some(current) if from.is_some_and(|from| from != current.revision) => {
                 return Err(ActivateError::Advanced { current: current.revision });
             }
-            Some(current) => Some(self.0.content(&current).await?.1?.document()?),
+            Some(current) => Some(self.0.open_active(&current).await?.content?.document()?),
             None => None,
         };
         Ok(restore(document, before.as_ref())?)
@@ -158,11 +158,11 @@ pub(crate) async fn revision_page(
     Ok(control.0.deps.local.revision_page(limit, offset).await?)
 }
 
-impl Shared {
+impl SharedControl {
     async fn compare(&self, document: &Value) -> Result<Preview, ActivateError> {
         let next = accept(document)?;
-        let Some(current) = self.pointer().await? else { return Ok(Preview::first(document, &next)) };
-        let before = self.content(&current).await.and_then(|(_, content)| Ok(content?.document()?));
+        let Some(current) = self.read_pointer().await? else { return Ok(Preview::first(document, &next)) };
+        let before = self.open_active(&current).await.and_then(|active| Ok(active.content?.document()?));
         // The applied company saves a second read of the active document, and its memory.
         let applied = self.deps.runtime.current().filter(|applied| applied.revision == current.revision);
         let preview = before.and_then(|before| match &applied {

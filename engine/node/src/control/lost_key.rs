@@ -12,7 +12,7 @@ use crate::plane::{Plane, on};
 use crate::seal::{Keyring, fleet, sealed_with};
 
 /// How long one call deletes records.
-const STEP: Duration = Duration::from_secs(5);
+const DELETE_TIME_PER_CALL: Duration = Duration::from_secs(5);
 
 /// Why a key is not given up.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,8 @@ pub(crate) enum ForgetError {
     Other(#[from] SecretError),
 }
 
-/// Deletes the conversations that a key sealed, for some seconds. The last call takes the key out of the fleet's record.
+/// Deletes the conversations that a key sealed, for some seconds.
+/// The last call takes the key out of the fleet's record.
 pub(crate) async fn forget_key(
     env: &Env,
     plane: &Plane,
@@ -44,7 +45,7 @@ pub(crate) async fn forget_key(
         }
     }
     let is_lost = |envelope: &[u8]| sealed_with(envelope) == Some(id);
-    let until = env.now() + STEP;
+    let until = env.now() + DELETE_TIME_PER_CALL;
     let job = format!("forget {id}");
     let revised = on!(plane, store => store.conversations().for_job(job).delete_sealed(is_lost, until).await);
     let revised = revised.map_err(SecretError::from)?;

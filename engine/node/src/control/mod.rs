@@ -1,7 +1,20 @@
-//! Follows the fleet's activation pointer, applies the company that it names, and says how this node stands.
+//! The control plane: activates revisions of the company, and keeps this node on the active one.
 //!
-//! [`Reconciler`] is the service, and [`Control`] its handle. `engine/node/tests/behaviours.md` lists every behaviour with its test.
+//! [`Reconciler`] is the service, and [`Control`] its handle. An activation passes through these modules:
+//!
+//! | module | runs on | its step |
+//! | --- | --- | --- |
+//! | `accept` | the node that got the request | checks the document's rules and size |
+//! | `rehearse` | every live node | builds the company, and drops it |
+//! | `activate` | the node that got the request | stores the revision, and moves the fleet's pointer |
+//! | `reconcile` | every node | polls the pointer, and finds the new epoch |
+//! | `fetch`, `apply`, [`stage`] | every node | builds the company, and switches to it |
+//! | `observe` | every node | decides the node's posture, and reports the result of the apply |
+//! | `rollout` | the node that the operator asks | combines the reports into one verdict |
+//! | `trial` | every node | undoes the revision if it needs a confirmation, and gets none |
+//!
 //! Uses [`crate::plane`], [`crate::local`] and [`coordproto::posture`]. Tests: `control/tests`.
+//! `engine/node/tests/behaviours.md` lists every behaviour with its test.
 
 pub(crate) mod accept;
 mod activate;
@@ -133,47 +146,49 @@ pub struct Dependencies {
 
 /// The handle to the control plane. Clones share it.
 #[derive(Clone)]
-pub struct Control(Arc<Shared>);
+pub struct Control(Arc<SharedControl>);
 
 /// The service that keeps the node on the fleet's revision.
-pub struct Reconciler(Arc<Shared>);
+pub struct Reconciler(Arc<SharedControl>);
 
-struct Shared {
+/// What the handle and the service share. Each module of the control plane adds the methods of its own step.
+struct SharedControl {
     deps: Dependencies,
     options: Options,
-    /// The posture counts time from here.
+    /// The zero of all times that the posture uses.
     started: Instant,
-    state: Mutex<State>,
+    state: Mutex<ApplyState>,
     decision: watch::Sender<Decision>,
-    /// The newest pointer that this node read.
+    /// The newest pointer that this node has read.
     target: watch::Sender<Option<Target>>,
     /// Whether the first poll is over.
     polled: watch::Sender<bool>,
     /// Whether every part was asked to take over the current company.
     parts_asked: watch::Sender<bool>,
-    /// Wakes the poll.
-    wake: Notify,
-    /// Wakes the posture.
-    look: Notify,
-    /// Wakes the check of the company's references.
+    /// Wakes the loop in `reconcile`.
+    poll_now: Notify,
+    /// Wakes the loop in `observe`.
+    decide_now: Notify,
+    /// Wakes the loop in `references`.
     check_references: Notify,
     /// The operator who asked this node to stop.
-    drain: watch::Sender<Option<String>>,
+    drain_requested_by: watch::Sender<Option<String>>,
     changes: Changes,
-    /// Held while a status is written, so that an older one never overwrites a newer one.
-    stamping: tokio::sync::Mutex<()>,
+    /// Held during a write of the node's status, so that an older status never overwrites a newer one.
+    status_write: tokio::sync::Mutex<()>,
 }
 
-struct State {
+/// How far this node has come with the current epoch.
+struct ApplyState {
+    /// Collects the inputs of the posture.
     tracker: Tracker,
-    /// The epoch that was current at the node's start.
-    initial: Option<u64>,
-    /// What this node reports to its peers.
+    epoch_at_start: Option<u64>,
+    /// The result of the last attempt, which this node reports to its peers.
     report: Option<StatusRecord>,
-    /// The faults of the last failed attempt. A rehearsal compares with them.
+    /// The faults of the last failed attempt. A rehearsal refuses only faults that are not among them.
     faults: Vec<String>,
-    /// The parts that have not taken over the current company yet.
-    behind: Vec<usize>,
+    /// The indexes in [`Options::parts`] of the parts that have not taken over the current company yet.
+    pending_parts: Vec<usize>,
 }
 
 /// The control plane of a node. Run the service; everything else goes through the handle.
@@ -182,9 +197,10 @@ pub fn new(deps: Dependencies, mut options: Options) -> (Reconciler, Control) {
     let mut tracker = Tracker::new(&*options.node, options.timing);
     let started = deps.env.now();
     let decision = tracker.decide(Duration::ZERO);
-    let state = State { tracker, initial: None, report: None, faults: Vec::new(), behind: Vec::new() };
+    let state =
+        ApplyState { tracker, epoch_at_start: None, report: None, faults: Vec::new(), pending_parts: Vec::new() };
     let changes = Changes::new(deps.env.clone(), deps.plane.clone());
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(SharedControl {
         deps,
         options,
         started,
@@ -193,12 +209,12 @@ pub fn new(deps: Dependencies, mut options: Options) -> (Reconciler, Control) {
         target: watch::Sender::new(None),
         polled: watch::Sender::new(false),
         parts_asked: watch::Sender::new(false),
-        wake: Notify::new(),
-        look: Notify::new(),
+        poll_now: Notify::new(),
+        decide_now: Notify::new(),
         check_references: Notify::new(),
-        drain: watch::Sender::new(None),
+        drain_requested_by: watch::Sender::new(None),
         changes,
-        stamping: tokio::sync::Mutex::default(),
+        status_write: tokio::sync::Mutex::default(),
     });
     (Reconciler(shared.clone()), Control(shared))
 }
@@ -226,7 +242,7 @@ impl Control {
 
     /// Polls now instead of at the next interval.
     pub fn nudge(&self) {
-        self.0.wake.notify_one();
+        self.0.poll_now.notify_one();
     }
 
     /// Waits until the node has polled once. Seats are claimed after that.
@@ -236,7 +252,8 @@ impl Control {
         let _always = polled.wait_for(|polled| *polled).await;
     }
 
-    /// Forgets the attempt that an orderly stop has cut off, because that says nothing about the revision.
+    /// Call it after an orderly stop of the [`Reconciler`].
+    /// Otherwise the next process would count an interrupted apply as a crash.
     pub async fn stopped(&self) {
         let running = self.0.state.lock().tracker.inputs().running;
         let Some(attempt) = running else { return };
@@ -256,36 +273,37 @@ impl Control {
     }
 }
 
-impl Shared {
+impl SharedControl {
     /// The time since the start, as the posture counts it.
-    fn now(&self) -> Duration {
+    fn uptime(&self) -> Duration {
         self.deps.env.now().since(self.started)
     }
 
-    fn note(&self, event: Event) {
-        let now = self.now();
+    /// Adds an event to the inputs of the posture.
+    fn track(&self, event: Event) {
+        let now = self.uptime();
         self.state.lock().tracker.note(event, now);
     }
 
-    /// Takes note of a pointer that was read. Returns whether it is newer than those before.
-    fn see(&self, target: Option<&Target>) -> bool {
+    /// Records the result of a read of the pointer. Returns whether it is newer than all earlier ones.
+    fn note_pointer(&self, target: Option<&Target>) -> bool {
         let Some(target) = target else {
-            self.note(Event::Pointer(None));
+            self.track(Event::Pointer(None));
             return false;
         };
-        let now = self.now();
+        let now = self.uptime();
         let mut state = self.state.lock();
         let mut event = Event::Pointer(Some(target.epoch));
-        let newer = self.target.send_if_modified(|known| {
+        let is_newer = self.target.send_if_modified(|known| {
             if let Some(known) = known {
-                let higher = known.epoch < target.epoch;
-                let later = known.activated_at < target.activated_at;
-                if !higher && !later {
+                let has_higher_epoch = known.epoch < target.epoch;
+                let has_later_time = known.activated_at < target.activated_at;
+                if !has_higher_epoch && !has_later_time {
                     event = Event::Pointer(Some(known.epoch));
                     return false;
                 }
-                // Each activation has a later time. Only a store that was restored to an older state repeats epochs.
-                if !higher {
+                // A later activation without a higher epoch means that the store was restored to an older state.
+                if !has_higher_epoch {
                     event = Event::Restored(target.epoch);
                 }
             }
@@ -293,12 +311,12 @@ impl Shared {
             true
         });
         state.tracker.note(event, now);
-        newer
+        is_newer
     }
 
-    /// Decides the posture anew, and tells everyone who watches it.
-    fn decide(&self) -> Decision {
-        let now = self.now();
+    /// Decides the posture, publishes it to its watchers, and logs a change.
+    fn decide_posture(&self) -> Decision {
+        let now = self.uptime();
         let next = self.state.lock().tracker.decide(now);
         let before = self.decision.send_replace(next.clone());
         metrics::node::of_decision(&next, true, Metric::record);
@@ -322,9 +340,9 @@ impl Shared {
         next
     }
 
-    /// The posture that a decision without new reads would give.
-    fn preview(&self) -> Decision {
-        decide(self.state.lock().tracker.inputs(), self.now())
+    /// The posture that the known inputs give now. It publishes nothing.
+    fn preview_posture(&self) -> Decision {
+        decide(self.state.lock().tracker.inputs(), self.uptime())
     }
 
     /// Whether the node is behind the newest epoch that it knows.

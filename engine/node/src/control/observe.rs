@@ -1,30 +1,34 @@
-//! Keeps the posture and the node's status current, on a timer of their own.
+//! Keeps the node's posture and its status record current.
 //!
-//! An apply that hangs holds up the poll, and must not hold up the posture. Uses [`coordproto::posture`]. Tests:
-//! `control/tests`.
+//! This loop is separate from the poll loop, because an apply runs inside a poll and can hang. The posture must change
+//! precisely then. Uses [`coordproto::posture`]. Tests: `control/tests/posture.rs`.
 
 use std::time::Duration;
 
 use coordproto::posture::track::Event;
 use coordproto::posture::{Report, Rule};
 
-use super::Shared;
+use super::SharedControl;
 use crate::plane::on;
 use crate::support::race::unless;
 
-impl Shared {
-    pub(super) async fn observe(&self) {
+impl SharedControl {
+    pub(super) async fn posture_loop(&self) {
         loop {
-            self.read_plane().await;
-            self.decide();
-            self.stamp().await;
-            unless(self.look.notified(), self.deps.env.sleep(self.interval().min(self.until_grace()))).await;
+            self.read_posture_inputs().await;
+            self.decide_posture();
+            self.write_status().await;
+            unless(
+                self.decide_now.notified(),
+                self.deps.env.sleep(self.next_poll_interval().min(self.until_grace_ends())),
+            )
+            .await;
         }
     }
 
-    /// The time until propagation no longer explains a lag.
-    fn until_grace(&self) -> Duration {
-        let preview = self.preview();
+    /// The time until this node's lag exceeds the grace of a rollout.
+    fn until_grace_ends(&self) -> Duration {
+        let preview = self.preview_posture();
         match preview.rule {
             Rule::Propagating => self.options.timing.grace().saturating_sub(preview.evidence.late),
             _ => Duration::MAX,
@@ -32,16 +36,17 @@ impl Shared {
     }
 
     /// Reads what the posture needs, within its share of the interval. A converged node probes the pointer only.
-    pub(super) async fn read_plane(&self) {
+    pub(super) async fn read_posture_inputs(&self) {
         let env = &self.deps.env;
         let plane = &self.deps.plane;
         let timing = self.options.timing;
         let by = env.now() + timing.read_within();
-        let lag = self.preview().evidence;
-        // The reports come first: one about an epoch that the pointer does not name yet would not count.
+        let lag = self.preview_posture().evidence;
+        // The reports are read before the pointer.
+        // A report about an epoch that this node has not seen yet would not count.
         if self.is_behind() && (!lag.failures.is_empty() || lag.late >= timing.grace()) {
             let fleet = env.within(by, async { on!(plane, store => store.status().fleet().await) }).await;
-            self.note(match fleet {
+            self.track(match fleet {
                 Ok(Ok(fleet)) => Event::Reports(
                     fleet
                         .nodes
@@ -66,24 +71,24 @@ impl Shared {
         };
         match env.within(by, Box::pin(target)).await {
             Ok(Ok(target)) => {
-                if self.see(target.as_ref()) {
-                    self.wake.notify_one();
+                if self.note_pointer(target.as_ref()) {
+                    self.poll_now.notify_one();
                 }
             }
             Ok(Err(unknown)) => {
-                self.note(Event::PointerUnknown);
-                self.doubt(&unknown);
+                self.track(Event::PointerUnknown);
+                self.note_failed_read(&unknown);
             }
             Err(_) => {
-                self.note(Event::PointerUnknown);
+                self.track(Event::PointerUnknown);
                 self.deps.runtime.doubts().unread();
             }
         }
     }
 
-    /// Writes this node's status again. The fleet forgets a node that stops doing so.
-    pub(super) async fn stamp(&self) {
-        let _one = self.stamping.lock().await;
+    /// Writes the result of this node's last attempt. The record expires, so the loop writes it again in each round.
+    pub(super) async fn write_status(&self) {
+        let _only_writer = self.status_write.lock().await;
         let Some(report) = self.state.lock().report.clone() else { return };
         let node = &self.options.node;
         if let Err(error) = on!(&self.deps.plane, store => store.status().record_apply(node, &report).await) {

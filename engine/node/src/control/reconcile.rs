@@ -1,7 +1,10 @@
-//! The poll loop: reads the activation pointer, applies a new epoch, and keeps the node's own record in step.
+//! The poll loop: reads the activation pointer, applies a new epoch, and records it in the node's database.
 //!
-//! A poll cannot miss anything, because it asks. A nudge only starts the next poll earlier, and carries nothing that the node
-//! acts on. Uses `apply` and `boot`. Tests: `control/tests`.
+//! A message about an activation can be lost, so a node that relied on messages could serve an old company forever.
+//! Each node therefore polls. The message, called a nudge, only starts the next poll earlier, and the node ignores its
+//! content.
+//!
+//! Uses `apply` and `boot`. Tests: `control/tests`.
 
 use std::time::Duration;
 
@@ -10,7 +13,7 @@ use coordproto::posture::track::Event;
 use engine::env::Instant;
 use engine::slots::config::Target;
 
-use super::{BootError, Reconciler, Shared};
+use super::{BootError, Reconciler, SharedControl};
 use crate::local::{Active, LocalError};
 use crate::plane::ask::{Topic, TopicEvent};
 use crate::plane::on;
@@ -18,32 +21,33 @@ use crate::plane::on;
 /// The subject of the message after an activation.
 pub(crate) const ACTIVATED: &str = "config.activated";
 
-/// The shortest time between two polls. A storm of activations ends in a few applies.
-const POLLS_APART: Duration = Duration::from_millis(500);
+/// The shortest time between two polls. It merges a burst of activations into a few applies.
+const POLL_GAP_MIN: Duration = Duration::from_millis(500);
 
 impl Reconciler {
     /// Keeps this node on the fleet's revision. Ends only when the node cannot start.
     ///
     /// # Errors
-    /// The pointer cannot be read for longer than [`Options::boot_within`](super::Options), or holds what this build cannot read.
+    /// The pointer cannot be read for longer than [`Options::boot_within`](super::Options),
+    /// or holds what this build cannot read.
     pub async fn run(self) -> Result<(), BootError> {
         let shared = &*self.0;
         Box::pin(shared.boot()).await?;
         let _answering = shared.deps.runtime.doubts().answer(shared.deps.plane.broadcast().clone());
-        let poll = Box::pin(shared.poll());
-        let observe = Box::pin(shared.observe());
-        let rehearse = Box::pin(shared.answer_rehearsals());
-        let explain = Box::pin(shared.answer_explains());
-        let record = Box::pin(shared.record_events());
+        let poll_loop = Box::pin(shared.poll_loop());
+        let posture_loop = Box::pin(shared.posture_loop());
+        let rehearsals = Box::pin(shared.answer_rehearsals());
+        let explanations = Box::pin(shared.answer_explains());
+        let event_log = Box::pin(shared.record_events());
         tokio::join!(
-            poll,
-            observe,
-            rehearse,
-            explain,
-            record,
-            shared.listen(),
-            shared.limit_waits(),
-            Box::pin(shared.follow()),
+            poll_loop,
+            posture_loop,
+            rehearsals,
+            explanations,
+            event_log,
+            shared.listen_for_activations(),
+            shared.limit_turn_waits(),
+            Box::pin(shared.parts_loop()),
             Box::pin(shared.sweep_events()),
             Box::pin(shared.watch_trials()),
             Box::pin(shared.answer_rekeys()),
@@ -55,86 +59,88 @@ impl Reconciler {
     }
 }
 
-impl Shared {
-    async fn poll(&self) {
+impl SharedControl {
+    async fn poll_loop(&self) {
         let env = &self.deps.env;
         loop {
             let began = env.now();
             let signs = self.deps.runtime.doubts().signs();
-            let polled = self.tick().await;
-            self.confirm(signs, &polled);
+            let polled = self.poll_once().await;
+            self.release_waiting_turns(signs, &polled);
             if let Err(unknown) = polled {
                 tracing::warn!(%unknown, "reconcile_tick_failed");
             }
             self.polled.send_replace(true);
-            let next = env.now() + self.interval();
-            self.note(Event::PollAt(next.since(self.started)));
-            self.wait(began, next).await;
+            let next = env.now() + self.next_poll_interval();
+            self.track(Event::PollAt(next.since(self.started)));
+            self.wait_for_next_poll(began, next).await;
         }
     }
 
-    /// The wait before the next poll. Its jitter spreads nodes that started together over the fleet's common ticks.
-    pub(super) fn interval(&self) -> Duration {
+    /// The wait before the next poll. Jitter spreads nodes that started together, and the wait ends on one of the
+    /// fleet's common ticks.
+    pub(super) fn next_poll_interval(&self) -> Duration {
         let random = u32::try_from(self.deps.env.below(1 << 32)).expect("it is below 2^32");
         let timing = self.options.timing;
         let bursts = self.deps.plane.bursts();
         let aligned = bursts.align(timing.jittered(random));
-        // The tick may lie before the shortest interval.
+        // Aligning can shorten the wait below the least that jitter allows.
         if aligned < timing.jittered(0) { bursts.align(timing.interval) } else { aligned }
     }
 
     /// Waits until `next`, a nudge, or a turn that needs a poll. The interval after a nudge is a full one again.
-    async fn wait(&self, began: Instant, next: Instant) {
+    async fn wait_for_next_poll(&self, began: Instant, next: Instant) {
         let env = &self.deps.env;
         tokio::select! {
             () = env.sleep_until(next) => {}
-            () = self.wake.notified() => env.sleep_until(began + POLLS_APART).await,
-            _ = self.deps.runtime.doubts().asked() => env.sleep_until(began + POLLS_APART).await,
+            () = self.poll_now.notified() => env.sleep_until(began + POLL_GAP_MIN).await,
+            _ = self.deps.runtime.doubts().asked() => env.sleep_until(began + POLL_GAP_MIN).await,
         }
     }
 
-    /// One poll.
-    async fn tick(&self) -> Result<(), Unknown> {
+    /// Reads the pointer, and applies its epoch if an attempt is due.
+    async fn poll_once(&self) -> Result<(), Unknown> {
         let target = match on!(&self.deps.plane, store => store.config().target().await) {
             Ok(target) => target,
             Err(unknown) => {
-                self.note(Event::PointerUnknown);
-                self.doubt(&unknown);
-                self.look.notify_one();
+                self.track(Event::PointerUnknown);
+                self.note_failed_read(&unknown);
+                self.decide_now.notify_one();
                 return Err(unknown);
             }
         };
-        // A restore begins only in a store without a pointer, so only the first apply must ask.
+        // A node must not apply the pointer of an unfinished restore. A restore begins only in a store without a
+        // pointer, so only a node that has no company yet needs to check.
         if target.is_some()
             && self.deps.runtime.current().is_none()
             && Box::pin(crate::cluster::backup::gate::unfinished(&self.deps.plane)).await?.is_some()
         {
             return Ok(());
         }
-        self.see(target.as_ref());
+        self.note_pointer(target.as_ref());
         let due = self.state.lock().tracker.due();
         match target {
             // A late reply can name an older epoch than this node knows. The next poll reads again.
-            Some(target) if due == Some(target.epoch) => Box::pin(self.attempt(&target)).await,
-            Some(target) if !self.is_behind() => self.realign(&target).await,
+            Some(target) if due == Some(target.epoch) => Box::pin(self.attempt_apply(&target)).await,
+            Some(target) if !self.is_behind() => self.align_local_revision(&target).await,
             Some(_) | None => {}
         }
         Ok(())
     }
 
     /// Records the fleet's revision as the node's own, after this node has applied it.
-    pub(super) async fn realign(&self, target: &Target) {
+    pub(super) async fn align_local_revision(&self, target: &Target) {
         let current = self.deps.runtime.current();
         let Some(current) = current.filter(|current| current.epoch == target.epoch) else { return };
         let revision = current.revision.clone();
         let activated_at = current.activated_at;
         let own = Active { revision, activated_at, epoch: Some(current.epoch) };
-        if let Err(error) = self.remember(target, &own).await {
+        if let Err(error) = self.store_as_applied(target, &own).await {
             tracing::warn!(%error, "local_revision_not_aligned");
         }
     }
 
-    async fn remember(&self, target: &Target, own: &Active) -> Result<(), LocalError> {
+    async fn store_as_applied(&self, target: &Target, own: &Active) -> Result<(), LocalError> {
         let local = &self.deps.local;
         let active = local.active().await?;
         let applied = local.applied().await?;
@@ -143,7 +149,7 @@ impl Shared {
         }
         self.ensure_stored(target).await?;
         local.set_applied(own).await?;
-        // An activation on this node may have made a newer revision its own.
+        // An activation on this node may have marked a newer revision as active meanwhile. That mark must stay.
         let is_newest = self.target.borrow().as_ref().is_some_and(|newest| newest.epoch == target.epoch);
         if !is_newest || !local.replace_active(active.clone(), own).await? {
             return Ok(());
@@ -156,14 +162,14 @@ impl Shared {
     }
 
     /// Wakes the poll after each activation that this node hears of, or may have missed.
-    async fn listen(&self) {
+    async fn listen_for_activations(&self) {
         if !self.options.nudges {
             return;
         }
         let heard = |event| match event {
             // The first poll follows anyway.
             TopicEvent::Subscribed => {}
-            TopicEvent::Reconnected | TopicEvent::Message(..) => self.wake.notify_one(),
+            TopicEvent::Reconnected | TopicEvent::Message(..) => self.poll_now.notify_one(),
         };
         let failed = |unknown| tracing::warn!(subject = ACTIVATED, %unknown, "broadcast_unavailable");
         self.topic(ACTIVATED).hear(heard, failed).await;

@@ -1,7 +1,7 @@
 //! Finds the references of the active company that have lost their values, as after the deletion of a secret.
 //!
-//! A node keeps the values of its last apply, so it works until it restarts. Uses `apply` and the fleet's broadcast. Tests:
-//! `control/tests/references.rs`.
+//! A node keeps the values of its last apply, so it works until it restarts. Uses `apply` and the fleet's broadcast.
+//! Tests: `control/tests/references.rs`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use coordproto::answer::Unknown;
 use coordproto::company::Company;
 use coordproto::fault::Kind;
 
-use super::{ActivateError, Control, Shared};
+use super::{ActivateError, Control, SharedControl};
 use crate::observe::faults::Faults;
 use crate::plane::ask::TopicEvent;
 use crate::runtime::values::{Unresolved, first_paths};
@@ -19,7 +19,7 @@ use crate::support::race::unless;
 const SECRET_REMOVED: &str = "secrets.removed";
 
 /// A check waits for a random part of this time. Otherwise all nodes would list the secrets at once.
-const CHECK_SPREAD: Duration = Duration::from_secs(2);
+const CHECK_JITTER: Duration = Duration::from_secs(2);
 
 /// The most references that a node names in its faults, or in the warnings of one activation.
 const NAMED_MAX: usize = 10;
@@ -40,20 +40,20 @@ pub(crate) async fn watch(Control(shared): Control, faults: Faults) {
     let not_heard = |unknown| tracing::warn!(subject = SECRET_REMOVED, %unknown, "broadcast_unavailable");
     let check = async {
         let mut companies = shared.deps.runtime.watch();
-        let mut is_known_sound = true;
+        let mut is_known_resolved = true;
         loop {
-            if is_known_sound {
+            if is_known_resolved {
                 shared.check_references.notified().await;
             } else {
-                unless(companies.changed(), env.sleep(shared.interval())).await;
+                unless(companies.changed(), env.sleep(shared.next_poll_interval())).await;
             }
-            env.sleep(env.jitter(CHECK_SPREAD)).await;
+            env.sleep(env.jitter(CHECK_JITTER)).await;
             let served = companies.borrow_and_update().clone();
             let found = match served {
                 Some(served) => shared.unresolved(&served.company).await.map_err(ActivateError::from),
                 None => shared.unresolved_in_active().await,
             };
-            is_known_sound = matches!(found.as_deref(), Ok([]));
+            is_known_resolved = matches!(found.as_deref(), Ok([]));
             match found {
                 Ok(found) => {
                     let fault = |Unresolved { name, why }| (name, format!("{why}. {CONSEQUENCE}. {ADVICE}"));
@@ -91,7 +91,7 @@ pub(crate) async fn removal_warning(Control(shared): &Control, name: &str) -> Op
     }
 }
 
-impl Shared {
+impl SharedControl {
     /// Lets every node check its company. A node that misses the message finds the fault at its next apply.
     pub(super) async fn announce_removal(&self, name: &str) {
         if let Err(error) = self.deps.plane.broadcast().send(SECRET_REMOVED, name.to_owned().into()).await {
@@ -104,7 +104,7 @@ impl Shared {
         if company.references().is_empty() {
             return Ok(Vec::new());
         }
-        Ok(self.values().await?.unresolved(company))
+        Ok(self.read_values().await?.unresolved(company))
     }
 
     async fn unresolved_in_active(&self) -> Result<Vec<Unresolved>, ActivateError> {
@@ -116,7 +116,7 @@ impl Shared {
 
     /// `None` before the first activation.
     async fn active_company(&self) -> Result<Option<Company>, ActivateError> {
-        let Some(target) = self.pointer().await? else { return Ok(None) };
-        Ok(Some(self.company(&target).await?))
+        let Some(target) = self.read_pointer().await? else { return Ok(None) };
+        Ok(Some(self.open_company(&target).await?))
     }
 }

@@ -1,7 +1,10 @@
-//! Asks every live node to build a revision and drop it, before the pointer moves.
+//! A rehearsal: before the pointer moves, every live node builds the new company and drops it.
 //!
-//! A node refuses only faults that it does not have already, so that a fix is never blocked by the fault that it cures. Uses
-//! `apply` and the fleet's messages. Tests: `control/tests`.
+//! Whether a document applies depends on each node's variables, keys and programs, so one node cannot check it for the
+//! others. A node refuses only faults that it does not have already. Otherwise an existing fault would block every
+//! change, even one that fixes another fault.
+//!
+//! Uses `apply` and the fleet's broadcast. Tests: `control/tests/rehearsal.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,29 +18,29 @@ use serde_json::Value;
 
 use super::accept::accept;
 use super::activate::{ActivateError, seal_document};
-use super::apply::{Candidate, Failed};
+use super::apply::{ApplyError, Candidate};
 use super::document::Content;
-use super::{Control, Shared, tools};
+use super::{Control, SharedControl, tools};
 use crate::api::config::Verdict;
 use crate::plane::ask::json;
 use crate::runtime::Applied;
 
-const REHEARSE: &str = "config.rehearse";
+const REHEARSAL_SUBJECT: &str = "config.rehearse";
 
-/// The last version of a document that a node of any release is asked about, as in 0.2.0.
-const REHEARSED_BY_ALL: u32 = 2;
+/// Up to this version of a document, a rehearsal asks all nodes without checking their builds, as release 0.2.0 does.
+const UNCHECKED_VERSION_MAX: u32 = 2;
 
 /// How long the nodes have to answer about a small document.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const REPLY_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// They get one more second for each of these bytes of JSON.
-const BYTES_PER_SECOND: usize = 256 << 10;
+/// The nodes get one more second for each such amount of JSON.
+const BUILD_BYTES_PER_SECOND: usize = 256 << 10;
 
-/// Each answer starts that time again, for at most this much in all. All nodes build at once, and many may share a host.
+/// Each reply restarts the timeout, because many nodes may build on one host at once. This limits the total extension.
 const EXTENSION_MAX: Duration = Duration::from_secs(10);
 
-/// The requests in a row of the question, a listing of the secrets, and the answer.
-const REQUESTS: u32 = 6;
+/// The round trips that the timeout allows for: the question, a listing of the secrets, and the reply.
+const ROUND_TRIPS: u32 = 6;
 
 /// How many faults an answer names. An answer above the broker's limit would be lost.
 const FAULTS_MAX: usize = 100;
@@ -83,7 +86,7 @@ impl Rehearsal {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Answer {
+struct RehearsalReply {
     node: String,
     verdict: Verdict,
 }
@@ -91,7 +94,8 @@ struct Answer {
 /// A rehearsal, and the nodes that it leaves out.
 pub(crate) struct Rehearsed {
     pub(crate) rehearsal: Rehearsal,
-    /// The client nodes with an id of their own making that gave no answer. A pool loses such nodes every day.
+    /// The client nodes with a generated id that did not reply.
+    /// They block nothing, because a pool loses such nodes every day.
     silent_clients: Vec<String>,
 }
 
@@ -108,7 +112,8 @@ impl Control {
     /// A client node that has made its own id is left out if it does not answer.
     ///
     /// # Errors
-    /// A document that breaks rules or that a live node would not read whole, or unknown when the live nodes cannot be listed.
+    /// A document that breaks rules or that a live node would not read whole,
+    /// or unknown when the live nodes cannot be listed.
     pub async fn rehearse(&self, document: &Value) -> Result<Rehearsal, ActivateError> {
         Ok(rehearse(self, document).await?.rehearsal)
     }
@@ -119,91 +124,93 @@ pub(crate) async fn rehearse(Control(shared): &Control, document: &Value) -> Res
     let company = accept(document)?;
     // An older node would ignore a new field, and report what it then misses.
     let version = coordproto::company::version(document);
-    if version > REHEARSED_BY_ALL {
+    if version > UNCHECKED_VERSION_MAX {
         shared.check_builds(version).await?;
     }
     let content = Content::new("", document);
     let body = seal_document(&shared.deps.keyring, &content)?;
-    let within = answer_within(&content);
+    let within = reply_timeout(&content);
     drop(content);
+
     let env = &shared.deps.env;
     let node = shared.options.node.clone();
-    let mut missing: BTreeSet<String> = match shared.deps.plane.live_nodes().await {
-        Ok(live) => live.into_iter().collect(),
-        Err(engine::Error::Unknown(unknown)) => return Err(unknown.into()),
-        Err(error) => return Err(ActivateError::NotFound(error.to_string())),
-    };
-    missing.insert(node.clone());
-    let within = shared.deps.plane.allow(within, REQUESTS);
+    let live = shared.deps.plane.live_nodes().await.map_err(ActivateError::of_listing)?;
+    let mut pending: BTreeSet<String> = live.into_iter().collect();
+    pending.insert(node.clone());
+    let within = shared.deps.plane.allow(within, ROUND_TRIPS);
     let now = env.wall();
     let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
     let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
     let question = KeptRecord { was: was.clone(), body }.encode();
-    let mut answers = shared.topic(REHEARSE).ask_all(question, within).await?;
-    // This node has read the document already. A second read would double the memory of an apply.
-    let own = async { shared.judge(shared.build_company(&was, company, &mut Vec::new()).await).await };
-    let mut own = Box::pin(own);
+
+    let mut answers = shared.topic(REHEARSAL_SUBJECT).ask_all(question, within).await?;
+    // This node builds from the company that it has parsed above. Parsing its own question would double the memory.
+    let own_verdict = async { shared.verdict_of(shared.build_company(&was, company, &mut Vec::new()).await).await };
+    let mut own_verdict = Box::pin(own_verdict);
     let own_id = &shared.options.node;
-    let latest = answers.by + EXTENSION_MAX;
+    let last_deadline = answers.by + EXTENSION_MAX;
     let mut nodes = BTreeMap::new();
-    while !missing.is_empty() {
+    while !pending.is_empty() {
         let answer = tokio::select! {
             biased;
-            verdict = &mut own, if missing.contains(own_id) => Some(Answer { node: own_id.clone(), verdict }),
+            verdict = &mut own_verdict, if pending.contains(own_id) => Some(RehearsalReply { node: own_id.clone(), verdict }),
             answer = answers.next() => answer,
         };
-        let Some(Answer { node, verdict }) = answer else { break };
-        answers.by = latest.min(env.now() + within);
-        missing.remove(&node);
+        let Some(RehearsalReply { node, verdict }) = answer else { break };
+        answers.by = last_deadline.min(env.now() + within);
+        pending.remove(&node);
         nodes.insert(node, verdict);
     }
-    nodes.extend(missing.take(own_id).map(|node| (node, too_slow())));
-    let (silent_clients, missing): (Vec<_>, Vec<_>) = missing.into_iter().partition(|node| is_transient(node));
+
+    nodes.extend(pending.take(own_id).map(|node| (node, too_slow())));
+    let (silent_clients, pending): (Vec<_>, Vec<_>) = pending.into_iter().partition(|node| is_transient(node));
     let silent = format!("no answer within {} s", within.as_secs());
-    nodes.extend(missing.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
+    nodes.extend(pending.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
     Ok(Rehearsed { rehearsal: Rehearsal { nodes }, silent_clients })
 }
 
-impl Shared {
+impl SharedControl {
     /// Builds what other nodes ask for, and drops it.
     pub(super) async fn answer_rehearsals(&self) {
         let answer = |question: bytes::Bytes| async move {
             let verdict = match KeptRecord::decode(&question) {
                 Ok(record) if record.was.origin.author == self.options.node => return None,
-                Ok(record) => self.try_build(record).await,
+                Ok(record) => self.rehearse_for_peer(record).await,
                 Err(cause) => Verdict::Unknown(format!("the question is of another build: {cause}")),
             };
-            Some(json(&Answer { node: self.options.node.clone(), verdict }))
+            Some(json(&RehearsalReply { node: self.options.node.clone(), verdict }))
         };
-        self.topic(REHEARSE).serve(answer, |unknown| tracing::debug!(%unknown, "rehearsal_not_answered")).await;
+        self.topic(REHEARSAL_SUBJECT)
+            .serve(answer, |unknown| tracing::debug!(%unknown, "rehearsal_not_answered"))
+            .await;
     }
 
-    async fn try_build(&self, KeptRecord { was, body }: KeptRecord) -> Verdict {
+    async fn rehearse_for_peer(&self, KeptRecord { was, body }: KeptRecord) -> Verdict {
         let content = match Content::open(&self.deps.keyring, &body) {
             Ok(content) => content,
             Err(error) => return Verdict::Faults(vec![error.to_string()]),
         };
-        let by = self.deps.env.now() + answer_within(&content) + EXTENSION_MAX;
-        let verdict = async { self.judge(self.build(&Candidate { was, content }, &mut Vec::new()).await).await };
+        let by = self.deps.env.now() + reply_timeout(&content) + EXTENSION_MAX;
+        let verdict = async { self.verdict_of(self.build(&Candidate { was, content }, &mut Vec::new()).await).await };
         self.deps.env.within(by, Box::pin(verdict)).await.unwrap_or_else(|_| too_slow())
     }
 
-    /// The faults of a build that are new on this node.
-    async fn judge(&self, built: Result<Arc<Applied>, Failed>) -> Verdict {
-        let (mut faults, present) = match built {
+    /// This node's verdict on a build. It counts only the faults that the node does not have already.
+    async fn verdict_of(&self, built: Result<Arc<Applied>, ApplyError>) -> Verdict {
+        let (mut faults, known_faults) = match built {
             Ok(next) if self.options.starts_servers => {
-                let present = match self.deps.runtime.current() {
+                let known_faults = match self.deps.runtime.current() {
                     Some(current) => tools::faults(&current).await,
                     None => Vec::new(),
                 };
-                (tools::faults(&next).await, present)
+                (tools::faults(&next).await, known_faults)
             }
             Ok(_dropped) => return Verdict::Builds,
-            Err(Failed::Undecided(unknown)) => return Verdict::Unknown(unknown.to_string()),
-            Err(Failed::Refused(refusal)) => (refusal.faults, self.state.lock().faults.clone()),
+            Err(ApplyError::Undecided(unknown)) => return Verdict::Unknown(unknown.to_string()),
+            Err(ApplyError::Refused(refusal)) => (refusal.faults, self.state.lock().faults.clone()),
         };
-        let present: BTreeSet<&str> = present.iter().map(|fault| subject(fault)).collect();
-        faults.retain(|fault| !present.contains(subject(fault)));
+        let known_faults: BTreeSet<&str> = known_faults.iter().map(|fault| fault_identity(fault)).collect();
+        faults.retain(|fault| !known_faults.contains(fault_identity(fault)));
         if faults.len() > FAULTS_MAX {
             let more = faults.drain(FAULTS_MAX..).len();
             faults.push(format!("{more} more faults are not shown"));
@@ -212,16 +219,16 @@ impl Shared {
     }
 }
 
-fn answer_within(content: &Content) -> Duration {
-    ANSWER_WITHIN + Duration::from_secs((content.text.len() / BYTES_PER_SECOND) as u64)
+fn reply_timeout(content: &Content) -> Duration {
+    REPLY_TIMEOUT_MIN + Duration::from_secs((content.text.len() / BUILD_BYTES_PER_SECOND) as u64)
 }
 
 fn too_slow() -> Verdict {
     Verdict::Unknown("the build takes too long".to_owned())
 }
 
-/// What two faults have to share to be the same. A variable without a value is one fault, however many places use it.
-fn subject(fault: &str) -> &str {
+/// The part of a fault's text by which faults are compared. For an unset variable that is its name, without its uses.
+fn fault_identity(fault: &str) -> &str {
     match fault.split_once('}') {
         Some((variable, _)) if fault.starts_with("${") => variable,
         _ => fault,

@@ -1,8 +1,8 @@
 //! Seals everything that the fleet stores with the active key, so that operators can remove the keys before it.
 //!
-//! A call works for some seconds. It skips what has the key already, and replaces a record only if nobody changed it since, so
-//! it can end at any time and begin again. Each node seals its own history. The earlier keys stay in the store, wrapped under
-//! the active one, for the records that are never rewritten. Uses the fleet's slots and [`crate::local`].
+//! A call works for some seconds. It skips what has the key already, and replaces each record by compare-and-set, so
+//! it can end at any time and begin again. Each node seals its own history. The earlier keys stay in the store, wrapped
+//! under the active one, for the records that are never rewritten. Uses the fleet's slots and [`crate::local`].
 //! Tests: `control/tests/rekey.rs`, `engine/node/tests/node/sealed.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use engine::slots::table::Change;
 use serde::{Deserialize, Serialize};
 
 use super::secrets::purpose;
-use super::{Control, SecretError, Shared, document, trial};
+use super::{Control, SecretError, SharedControl, document, trial};
 use crate::api::config::Verdict;
 use crate::api::secrets::{NotResealed, Rekeyed};
 use crate::local::LocalError;
@@ -28,11 +28,11 @@ use crate::seal::{Keyring, fleet, sealed_with};
 pub const KEY_IDS: &str = "key_ids";
 
 /// The subject on which nodes are asked to seal their own history.
-const REKEY: &str = "rekey";
+const REKEY_SUBJECT: &str = "rekey";
 
 /// How long a node works on its history before it answers, and how long its answer may take.
-const STEP: Duration = Duration::from_secs(5);
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESEAL_TIME_PER_CALL: Duration = Duration::from_secs(5);
+const REKEY_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An envelope's key id ends within this many bytes.
 const HEAD_BYTES: u32 = 128;
@@ -45,13 +45,14 @@ impl Rekeyed {
 
 /// A node's answer about its own history.
 #[derive(Default, Serialize, Deserialize)]
-struct Answer {
+struct RekeyReply {
     node: String,
     rekeyed: Rekeyed,
 }
 
 impl Control {
-    /// Seals secrets, configurations, the seats' histories and every node's revisions with this node's active key, for some seconds.
+    /// Seals secrets, configurations, the seats' histories and every node's revisions with this node's active key,
+    /// for some seconds.
     ///
     /// # Errors
     /// [`SecretError::KeyMissing`] while a live node may not have the key. Nothing was written then.
@@ -85,7 +86,7 @@ fn lacks(about: &Presence, key: &str) -> Option<Verdict> {
     }
 }
 
-impl Shared {
+impl SharedControl {
     /// Wraps the earlier keys under the active one, and seals the seats' histories with it.
     async fn rekey_conversations(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
         let env = &self.deps.env;
@@ -99,10 +100,10 @@ impl Shared {
             done.left(format!("the conversations that {id:?} sealed"), "this node lacks that key");
         }
         let is_stale = |envelope: Option<&[u8]>| envelope.and_then(sealed_with) != Some(&key);
-        let until = env.now() + STEP;
+        let until = env.now() + RESEAL_TIME_PER_CALL;
         let job = format!("rekey {key}");
         let revised = on!(plane, store => store.conversations().for_job(job).reseal_histories(is_stale, until).await)?;
-        done.sealed = done.sealed + revised.changed;
+        done.sealed += revised.changed;
         done.more = revised.more;
         if let Some(first) = revised.unopened.first() {
             done.left(format!("{} histories of seats", revised.unopened.len()), first);
@@ -114,7 +115,7 @@ impl Shared {
         let env = &self.deps.env;
         let plane = &self.deps.plane;
         let keyring = &self.deps.keyring;
-        let by = env.now() + STEP;
+        let by = env.now() + RESEAL_TIME_PER_CALL;
         for row in on!(plane, store => store.secrets().list_by_quorum().await).map_err(Error::Unknown)? {
             let secret = row.record;
             let revision = row.revision;
@@ -142,8 +143,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Seals the active configuration, its copies, and the digest of the undone one. Their epochs stay, so no node applies
-    /// anything.
+    /// Seals the active configuration, its copies, and the digest of the undone one. Their epochs stay, so no node
+    /// applies anything.
     async fn rekey_configurations(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
         let plane = &self.deps.plane;
         let seal = |body: &bytes::Bytes| self.deps.keyring.reseal(document::PURPOSE, body).map_err(Cause::undecodable);
@@ -155,7 +156,7 @@ impl Shared {
         }
         let seal = |record: &bytes::Bytes| {
             let record = TrialRecord::decode(record)?;
-            let sealed = self.deps.keyring.reseal(trial::PURPOSE, record.content.bytes());
+            let sealed = self.deps.keyring.reseal(trial::DIGEST_PURPOSE, record.content.bytes());
             let Some(sealed) = sealed.map_err(Cause::undecodable)? else { return Ok(None) };
             let content = Sealed::new(sealed).map_err(Cause::undecodable)?;
             Ok(Some(TrialRecord { content, ..record }.encode()))
@@ -170,10 +171,10 @@ impl Shared {
     /// Asks every live node to seal its own history.
     async fn ask_to_rekey(&self, mut missing: BTreeSet<String>, done: &mut Rekeyed) -> Result<(), SecretError> {
         missing.insert(self.options.node.clone());
-        let asked = self.topic(REKEY).ask_all(done.key_id.clone().into(), ANSWER_WITHIN);
+        let asked = self.topic(REKEY_SUBJECT).ask_all(done.key_id.clone().into(), REKEY_REPLY_TIMEOUT);
         let mut answers = asked.await.map_err(Error::Unknown)?;
         while !missing.is_empty()
-            && let Some(Answer { node, rekeyed }) = answers.next().await
+            && let Some(RekeyReply { node, rekeyed }) = answers.next().await
         {
             if missing.remove(&node) {
                 done.sealed += rekeyed.sealed;
@@ -181,9 +182,12 @@ impl Shared {
                 done.left.extend(rekeyed.left);
             }
         }
-        // The history of a client node that has made its own id ends with its process.
+        // The history of a client node with a generated id ends with its process.
         for node in missing.into_iter().filter(|node| !coordproto::presence::is_transient(node)) {
-            done.left(format!("the history of {node}"), format!("no answer within {} s", ANSWER_WITHIN.as_secs()));
+            done.left(
+                format!("the history of {node}"),
+                format!("no answer within {} s", REKEY_REPLY_TIMEOUT.as_secs()),
+            );
         }
         Ok(())
     }
@@ -220,15 +224,15 @@ impl Shared {
                 let why = "the node seals with another key: set `secrets.active_key_id` in its file, and reload or restart it";
                 rekeyed.left(format!("what {node} will write"), why);
             }
-            Some(json(&Answer { node, rekeyed }))
+            Some(json(&RekeyReply { node, rekeyed }))
         };
-        self.topic(REKEY).serve(answer, |unknown| tracing::debug!(%unknown, "rekey_not_answered")).await;
+        self.topic(REKEY_SUBJECT).serve(answer, |unknown| tracing::debug!(%unknown, "rekey_not_answered")).await;
     }
 
     async fn rekey_history(&self, keyring: &Keyring, done: &mut Rekeyed) -> Result<(), LocalError> {
         let env = &self.deps.env;
         let local = &self.deps.local;
-        let by = env.now() + STEP;
+        let by = env.now() + RESEAL_TIME_PER_CALL;
         let mut faults = Vec::new();
         let heads = local.body_heads(HEAD_BYTES).await?;
         for (id, _) in heads.iter().filter(|(_, head)| sealed_with(head) != keyring.active()) {

@@ -1,11 +1,11 @@
-//! Activates the current revision again, so that every node reads its secrets and variables anew.
+//! Activates the current revision again, so that every node reads its secrets and variables again.
 //!
 //! Uses `activate`. Tests: `control/tests`.
 
 use engine::slots::config::Target;
 
 use super::activate::{ActivateError, Activated, Author};
-use super::{Control, Shared};
+use super::{Control, SharedControl};
 use crate::api::payload::{Payload, RevisionKept};
 
 /// The event after a reload.
@@ -18,9 +18,10 @@ impl Control {
     /// As [`Control::activate`].
     pub async fn reload(&self, author: &Author) -> Result<Activated, ActivateError> {
         let activated = loop {
-            let Some(target) = self.0.pointer().await? else { return Err(ActivateError::none_active()) };
+            let Some(target) = self.0.read_pointer().await? else { return Err(ActivateError::none_active()) };
             match self.0.reload(&target, author).await {
-                // The nodes may have read the secrets of another activation before they changed.
+                // The activation that won does not replace this one:
+                // nodes may have applied it before the secrets changed.
                 Err(ActivateError::Lost { .. } | ActivateError::Advanced { .. }) => {}
                 activated => break activated?,
             }
@@ -29,18 +30,18 @@ impl Control {
         let revision_id = activated.revision.clone();
         let by = author.name.clone();
         let payload = Payload::Kept(RevisionKept { revision_id, epoch: activated.epoch, by });
-        self.0.record(RELOADED, false, summary, payload).await;
+        self.0.record_event(RELOADED, false, summary, payload).await;
         Ok(activated)
     }
 }
 
-impl Shared {
+impl SharedControl {
     pub(super) async fn reload(&self, target: &Target, author: &Author) -> Result<Activated, ActivateError> {
-        let company = match self.company(target).await {
+        let company = match self.open_company(target).await {
             // The other nodes may have its key.
             Err(error) if error.is_about_content() => {
                 let warning = format!("this node cannot read the configuration: {error}");
-                return self.again(target, vec![warning], author).await;
+                return self.activate_again(target, vec![warning], author).await;
             }
             company => company?,
         };
@@ -50,6 +51,6 @@ impl Shared {
             "the MCP servers of single seats keep their credentials until the seat changes its node: {}",
             seats.join(", ")
         );
-        self.again(target, if seats.is_empty() { Vec::new() } else { vec![warning] }, author).await
+        self.activate_again(target, if seats.is_empty() { Vec::new() } else { vec![warning] }, author).await
     }
 }

@@ -1,6 +1,7 @@
-//! How far an activation has come, on every live node.
+//! The progress of an activation: each live node's result, and the verdict that `config apply --wait` ends with.
 //!
-//! Uses the fleet's status rows and the pointer. Tests: in this file, and `control/tests`.
+//! No node coordinates a rollout. Each writes its own status, and any node can combine them on request.
+//! Uses the pointer, the nodes' presence and their status records. Tests: in this file, and `control/tests`.
 
 use std::collections::BTreeMap;
 
@@ -9,21 +10,21 @@ use coordproto::record::status::ApplyStatus;
 use engine::slots::config::Target;
 use jiff::SignedDuration;
 
-use super::{ActivateError, Control};
+use super::{ActivateError, Control, SharedControl};
 use crate::api::config::{ActiveRollout, NodeProgress, Progress, Rollout};
 use crate::api::fleet::NodeView;
 use crate::cluster::monitor::nodes::silence;
 use crate::plane::on;
 use crate::status::fleet::bare;
 
-/// An undo moves the pointer, and marks what it undid within this time.
-const MARKED_WITHIN: SignedDuration = SignedDuration::from_secs(2);
+/// An undo first moves the pointer, and then records what it undid. For this long, it looks like any other activation.
+const UNDO_RECORD_DELAY: SignedDuration = SignedDuration::from_secs(2);
 
 /// The rollout of the active revision. `None` before the first activation.
 pub(crate) async fn active(control: &Control) -> Result<Option<ActiveRollout>, ActivateError> {
-    let Some(target) = control.0.pointer().await? else { return Ok(None) };
+    let Some(target) = control.0.read_pointer().await? else { return Ok(None) };
     let rollout = Box::pin(control.rollout(&target.revision, target.epoch)).await?;
-    let confirm_seconds_left = control.0.time_left(&target).await?.map(|left| left.as_secs());
+    let confirm_seconds_left = control.0.trial_time_left(&target).await?.map(|left| left.as_secs());
     let Target { revision, epoch, activated_at, .. } = target;
     Ok(Some(ActiveRollout { rollout, revision, epoch, activated_at, confirm_seconds_left }))
 }
@@ -34,31 +35,42 @@ impl Control {
     /// # Errors
     /// Unknown, when the store cannot be read.
     pub async fn rollout(&self, revision: &str, epoch: u64) -> Result<Rollout, ActivateError> {
-        let plane = &self.0.deps.plane;
-        let target = self.0.pointer().await?;
-        if let Some(target) = target
+        if let Some(target) = self.0.read_pointer().await?
             && target.revision != revision
         {
-            let undone = on!(plane, store => store.config().undone().await)?;
-            let undone = undone.is_some_and(|undone| undone.revision == revision);
-            let since = target.activated_at.duration_until(self.0.deps.env.wall());
-            let progress = match undone {
-                true => Progress::Undone,
-                false if since < MARKED_WITHIN => Progress::Running,
-                false => Progress::Superseded,
-            };
+            let progress = self.0.progress_of_replaced(revision, &target).await?;
             return Ok(Rollout { progress, nodes: Vec::new() });
         }
-        // `--wait` asks several times a second, so this reads nothing about the seats.
-        let present = plane.node_leases().await.map_err(|error| match error {
-            engine::Error::Unknown(unknown) => ActivateError::Unknown(unknown),
-            error => ActivateError::NotFound(error.to_string()),
-        })?;
+        let live = self.0.live_nodes_with_reports().await?;
+        let nodes: Vec<NodeProgress> = live.into_values().map(|node| node_progress(node, revision, epoch)).collect();
+        Ok(Rollout { progress: overall_progress(&nodes), nodes })
+    }
+}
+
+impl SharedControl {
+    /// The verdict on a revision that `current` has replaced.
+    async fn progress_of_replaced(&self, revision: &str, current: &Target) -> Result<Progress, ActivateError> {
+        let last_undone = on!(&self.deps.plane, store => store.config().undone().await)?;
+        let replaced_for = current.activated_at.duration_until(self.deps.env.wall());
+        if last_undone.is_some_and(|undone| undone.revision == revision) {
+            Ok(Progress::Undone)
+        } else if replaced_for < UNDO_RECORD_DELAY {
+            Ok(Progress::Running)
+        } else {
+            Ok(Progress::Superseded)
+        }
+    }
+
+    /// The nodes that a rollout waits for.
+    /// `--wait` asks several times a second, so this reads nothing about their seats.
+    async fn live_nodes_with_reports(&self) -> Result<BTreeMap<String, NodeView>, ActivateError> {
+        let plane = &self.deps.plane;
+        let present = plane.node_leases().await.map_err(ActivateError::of_listing)?;
         let mut live: BTreeMap<String, NodeView> =
             present.iter().map(bare).map(|id| (id.clone(), NodeView { id, ..NodeView::default() })).collect();
         // Without the reports, every result stays open, and the caller asks again.
         if let Ok(reports) = on!(plane, store => store.status().fleet().await) {
-            // Such a client node has probably ended, and never returns.
+            // A client node with a generated id that has missed its renewals has probably ended, and never returns.
             let lease_ttl = on!(plane, store => store.lease_ttl());
             for lease in present.iter().filter(|lease| is_transient(&bare(lease))) {
                 if silence(lease, lease_ttl, reports.clock).is_some() {
@@ -72,26 +84,31 @@ impl Control {
                 }
             }
         }
-        let nodes: Vec<NodeProgress> = live.into_values().map(|node| part_of(node, revision, epoch)).collect();
-        Ok(Rollout { progress: judge(&nodes), nodes })
+        Ok(live)
     }
 }
 
-/// A later epoch of the same revision counts too: it is a reload. Another revision's is from before the store was restored.
-fn part_of(node: NodeView, revision: &str, epoch: u64) -> NodeProgress {
+/// One node's result, if its report is about this activation.
+///
+/// A later epoch of the same revision counts, because it is a reload. A later epoch of another revision does not: that
+/// report is from before a restore of the store.
+fn node_progress(node: NodeView, revision: &str, epoch: u64) -> NodeProgress {
     let current =
         node.config_epoch.is_some_and(|own| own >= epoch) && node.config_revision.as_deref() == Some(revision);
     let applied = node.config_status.filter(|_| current).map(|status| status == ApplyStatus::Ok);
     NodeProgress { node: node.id, applied, error: node.config_error.filter(|_| current) }
 }
 
-fn judge(nodes: &[NodeProgress]) -> Progress {
-    let count = |state| nodes.iter().filter(|node| node.applied == state).count();
-    match (count(None), count(Some(true)), count(Some(false))) {
-        (0, 0, 0) | (1.., _, _) => Progress::Running,
-        (0, _, 0) => Progress::Converged,
-        (0, 0, _) => Progress::RefusedByAll,
-        (0, _, _) => Progress::RefusedBySome,
+fn overall_progress(nodes: &[NodeProgress]) -> Progress {
+    let has_result = |applied| nodes.iter().any(|node| node.applied == applied);
+    if nodes.is_empty() || has_result(None) {
+        Progress::Running
+    } else if !has_result(Some(false)) {
+        Progress::Converged
+    } else if !has_result(Some(true)) {
+        Progress::RefusedByAll
+    } else {
+        Progress::RefusedBySome
     }
 }
 
@@ -103,7 +120,7 @@ mod tests {
     fn rollout_ends_when_every_live_node_has_an_answer() {
         let judged = |parts: &[Option<bool>]| {
             let part = |applied: &Option<bool>| NodeProgress { node: String::new(), applied: *applied, error: None };
-            judge(&parts.iter().map(part).collect::<Vec<_>>())
+            overall_progress(&parts.iter().map(part).collect::<Vec<_>>())
         };
         for (parts, want) in [
             (&[][..], Progress::Running),
@@ -123,7 +140,7 @@ mod tests {
             let config_revision = Some("cfg-1".to_owned());
             NodeView { config_epoch: epoch, config_revision, config_status: status, ..NodeView::default() }
         };
-        let applied = |node, revision| part_of(node, revision, 4).applied;
+        let applied = |node, revision| node_progress(node, revision, 4).applied;
         assert_eq!(applied(node(None, None), "cfg-1"), None);
         assert_eq!(applied(node(Some(3), Some(ApplyStatus::Ok)), "cfg-1"), None);
         assert_eq!(applied(node(Some(4), Some(ApplyStatus::Ok)), "cfg-1"), Some(true));

@@ -106,7 +106,7 @@ impl Control {
         let Some(secret) = on!(&shared.deps.plane, store => store.secrets().get(name).await)? else { return Ok(None) };
         let value = shared.deps.keyring.open(&purpose(name), secret.record.sealed.bytes())?;
         let payload = Payload::Secret(SecretUsed { name: name.to_owned(), by: author.name.clone() });
-        shared.record(REVEALED, false, format!("{} read the secret {name}", author.name), payload).await;
+        shared.record_event(REVEALED, false, format!("{} read the secret {name}", author.name), payload).await;
         Ok(Some(value))
     }
 
@@ -138,7 +138,7 @@ impl Control {
         self.0.announce_removal(name).await;
         if was_set {
             let payload = Payload::Secret(SecretUsed { name: name.to_owned(), by: author.name.clone() });
-            self.0.record(UNSET, false, format!("{} deleted the secret {name}", author.name), payload).await;
+            self.0.record_event(UNSET, false, format!("{} deleted the secret {name}", author.name), payload).await;
         }
         Ok(was_set)
     }

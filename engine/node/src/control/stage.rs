@@ -1,7 +1,10 @@
-//! The stages of an apply, in their order, and what the parts of a node do in them.
+//! The stages of an apply, in their order, and the trait through which a part of the node joins one.
 //!
-//! Before [`Stage::Epoch`] a part only checks and builds, so a failure changes nothing. After it, a part takes over the new
-//! company, maybe while the next one is built. A failure there is logged, and tried again. Tests: `control/tests`.
+//! Before [`Stage::Epoch`], a part only checks and builds, so its failure refuses the revision and changes nothing.
+//! After that stage, a part takes over the new company, and the next apply does not wait for it. If it fails there, the
+//! node logs the failure and asks the part again.
+//!
+//! Uses [`crate::runtime`]. Tests: `control/tests/apply.rs`.
 
 use std::fmt;
 use std::future::Future;
@@ -26,7 +29,7 @@ macro_rules! stages {
 }
 
 stages! {
-    /// Reads the fleet's secrets anew.
+    /// Reads the fleet's secrets again.
     Secrets = "secrets"
     /// Resolves every reference of the document.
     Company = "company"
@@ -64,14 +67,15 @@ impl fmt::Display for Stage {
     }
 }
 
-/// What a part answers: nothing, or every fault that it found.
+/// The work of a part in its stage. Its error lists every fault that the part found.
 pub type Step<'a> = Pin<Box<dyn Future<Output = Result<(), Vec<String>>> + Send + 'a>>;
 
 /// A part of a node that follows the company.
 pub trait Part: Send + Sync + 'static {
-    /// The stage in which it is asked.
+    /// The stage in which the apply calls this part.
     fn stage(&self) -> Stage;
 
-    /// Checks `next`, or takes it over; see the module. A rehearsal calls only the parts before [`Stage::Epoch`].
+    /// Checks `next` in a stage before [`Stage::Epoch`], and takes it over in a later one.
+    /// A rehearsal calls only the former.
     fn apply<'a>(&'a self, next: &'a Arc<Applied>) -> Step<'a>;
 }

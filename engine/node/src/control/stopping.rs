@@ -1,7 +1,7 @@
 //! Says whether a node may stop, and stops it when an operator asks.
 //!
-//! Any node answers for any other, from what the fleet's store and its brokers say. Uses [`coordproto::placement`]. Tests:
-//! `control/tests/stopping.rs`.
+//! Any node answers for any other, from what the fleet's store and its brokers say. Uses [`coordproto::placement`].
+//! Tests: `control/tests/stopping.rs`.
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use engine::Acquire;
 use engine::slots::config::Payload;
 use serde::{Deserialize, Serialize};
 
-use super::{Control, Dependencies, Shared};
+use super::{Control, Dependencies, SharedControl};
 use crate::api::node::{MayStop, StopCheck, StopReason};
 use crate::cluster::certificates::CREDENTIALS_FILE;
 use crate::plane::ask::json;
@@ -25,25 +25,26 @@ use crate::seal::sealed_with;
 use crate::seal::source::JOIN_ID;
 use crate::status::margin;
 
-/// The field of a node's presence that names the nodes whose brokers keep the fleet's records. Empty: other brokers keep them.
+/// The field of a node's presence that names the nodes whose brokers keep the fleet's records.
+/// Empty: other brokers keep them.
 pub const BROKERS: &str = "brokers";
 
 /// The subject on which a node is asked to stop.
-const DRAIN: &str = "drain";
+const DRAIN_SUBJECT: &str = "drain";
 
 /// How long a node may take to answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a node may take to say in the fleet's list that it stops.
-const SHOWN_WITHIN: Duration = Duration::from_secs(10);
+const DRAIN_SHOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long another node cannot be stopped if this one dies meanwhile.
-const STOP_WITHIN: Duration = Duration::from_secs(30);
+/// The TTL of the lease that lets one node stop at a time. If its holder dies, no other node can stop for this long.
+const DRAIN_LOCK_TTL: Duration = Duration::from_secs(30);
 
 /// How long replicas may take to catch up. Each is behind for a moment after a write.
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(3);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// How many names a reason has.
+/// How many seats, keys or nodes one reason names.
 const NAMED_MAX: usize = 10;
 
 fn no(why: String) -> StopReason {
@@ -60,7 +61,7 @@ pub(crate) async fn check_stop(
     node: &str,
 ) -> Result<Option<(StopCheck, Option<String>)>, engine::Error> {
     let mut present = shared.deps.plane.nodes().await?;
-    // A node that stops already takes nothing over.
+    // Another node that is draining cannot take over any work, so it does not count.
     present.retain(|id, about| id == node || about.draining != Some(true));
     let Some(about) = present.get(node) else { return Ok(None) };
     let mut reasons: Vec<StopReason> = shared.seats_without_a_place(node, &present).await.into_iter().collect();
@@ -98,16 +99,16 @@ impl Control {
     /// # Errors
     /// Unknown.
     pub async fn stop_alone(&self) -> Result<Option<Box<dyn Any + Send>>, engine::Error> {
-        on!(&self.0.deps.plane, store => match store.acquire("worker:drain", STOP_WITHIN).await? {
+        on!(&self.0.deps.plane, store => match store.acquire("worker:drain", DRAIN_LOCK_TTL).await? {
             Acquire::Held(lease) => Ok(Some(Box::new(lease) as Box<dyn Any + Send>)),
             Acquire::Refused(_) => Ok(None),
         })
     }
 
     /// Waits until the fleet's list says that a node stops. A check of another node relies on it.
-    async fn shown(&self, node: &str) {
+    async fn until_drain_is_shown(&self, node: &str) {
         let Dependencies { env, plane, .. } = &self.0.deps;
-        let by = env.now() + SHOWN_WITHIN;
+        let by = env.now() + DRAIN_SHOWN_TIMEOUT;
         while env.now() < by {
             let stops = |present: &Nodes| present.get(node).is_none_or(|about| about.draining == Some(true));
             match plane.nodes().await {
@@ -115,7 +116,7 @@ impl Control {
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "nodes_not_listed"),
             }
-            env.sleep(SHOWN_WITHIN / 50).await;
+            env.sleep(DRAIN_SHOWN_TIMEOUT / 50).await;
         }
     }
 
@@ -126,44 +127,44 @@ impl Control {
     pub async fn drain(&self, node: &str, by: &str) -> Result<bool, coordproto::answer::Unknown> {
         let shared = &self.0;
         if node == shared.options.node {
-            shared.drain.send_replace(Some(by.to_owned()));
-            self.shown(node).await;
+            shared.drain_requested_by.send_replace(Some(by.to_owned()));
+            self.until_drain_is_shown(node).await;
             return Ok(true);
         }
-        let question = json(&Drain { node: node.to_owned(), by: by.to_owned() });
-        let answer = shared.topic(DRAIN).ask_all(question, ANSWER_WITHIN).await?.next_raw().await;
+        let question = json(&DrainRequest { node: node.to_owned(), by: by.to_owned() });
+        let answer = shared.topic(DRAIN_SUBJECT).ask_all(question, PEER_REPLY_TIMEOUT).await?.next_raw().await;
         let agreed = answer.is_some_and(|answer| answer == node);
         if agreed {
-            self.shown(node).await;
+            self.until_drain_is_shown(node).await;
         }
         Ok(agreed)
     }
 
     /// Waits until an operator asks this node to stop, and returns the operator.
     pub async fn asked_to_drain(&self) -> String {
-        let mut asked = self.0.drain.subscribe();
+        let mut asked = self.0.drain_requested_by.subscribe();
         asked.wait_for(Option::is_some).await.expect("this handle has the sender").clone().unwrap_or_default()
     }
 }
 
 /// The question to a node.
 #[derive(Serialize, Deserialize)]
-struct Drain {
+struct DrainRequest {
     node: String,
     by: String,
 }
 
-impl Shared {
+impl SharedControl {
     /// Stops this node when an operator asks for it through another one.
     pub(super) async fn answer_drains(&self) {
         let answer = |question: bytes::Bytes| async move {
-            let Drain { node, by } = serde_json::from_slice(&question).ok()?;
+            let DrainRequest { node, by } = serde_json::from_slice(&question).ok()?;
             (node == self.options.node).then(|| {
-                self.drain.send_replace(Some(by));
+                self.drain_requested_by.send_replace(Some(by));
                 node.into()
             })
         };
-        self.topic(DRAIN).serve(answer, |unknown| tracing::debug!(%unknown, "drain_not_answered")).await;
+        self.topic(DRAIN_SUBJECT).serve(answer, |unknown| tracing::debug!(%unknown, "drain_not_answered")).await;
     }
 
     /// The seats that only this node may hold.
@@ -185,16 +186,17 @@ impl Shared {
         let before = dark(&nodes);
         nodes.remove(node);
         let lost: BTreeSet<String> = dark(&nodes).difference(&before).cloned().collect();
-        (!lost.is_empty()).then(|| no(format!("no other live node may hold {}", some("seat", &lost))))
+        (!lost.is_empty()).then(|| no(format!("no other live node may hold {}", list_names("seat", &lost))))
     }
 
-    /// The references without a value. The node keeps the old ones in memory, and would start without a company.
+    /// Objects if a reference has lost its value.
+    /// The node still has the old value in memory, but would restart without a company.
     async fn missing_references(&self, node: &str, about: &Presence) -> Option<StopReason> {
         let would_fail = |why: &str| no(format!("{node} would have no company after a restart: {why}"));
         if let Some(fault) = about.faults.iter().flatten().find(|fault| fault.kind == Kind::ReferenceMissing) {
             return Some(would_fail(&fault.detail));
         }
-        // A presence shows a fault some seconds late.
+        // The presence shows that fault only after some seconds, so this node also checks the references itself.
         let applied = self.deps.runtime.current()?;
         match self.unresolved(&applied.company).await.map(|all| all.into_iter().next()) {
             Ok(None) => None,
@@ -246,16 +248,17 @@ impl Shared {
         };
         let lost = own.iter().filter_map(|key| Some((key, sealed.get(key)?)));
         let reason = |(key, sealed): (&String, &BTreeSet<String>)| {
-            let why = format!("it alone has the key {key}, which seals {}", some("record", sealed));
+            let why = format!("it alone has the key {key}, which seals {}", list_names("record", sealed));
             match silent.is_empty() {
                 true => no(why),
-                false => unknown(format!("{why}; {} do not say which keys they have", some("node", &silent))),
+                false => unknown(format!("{why}; {} do not say which keys they have", list_names("node", &silent))),
             }
         };
         lost.map(reason).collect()
     }
 
-    /// The members. A node's file names a retired one until its restart, and the buckets then show its successor.
+    /// The current members. A node's file names a retired member until the node restarts,
+    /// but the buckets show the successor.
     async fn after_replacement(&self, listed: BTreeSet<String>, present: &Nodes) -> BTreeSet<String> {
         let Plane::Nats(store) = &self.deps.plane else { return listed };
         if listed.iter().all(|member| present.contains_key(member)) {
@@ -267,7 +270,8 @@ impl Shared {
         if actual.len() == listed.len() { actual } else { listed }
     }
 
-    /// Whether the members that stay reach each other. A request crosses one link at most.
+    /// Objects if the remaining members do not reach each other directly.
+    /// Brokers forward a request over one link at most.
     async fn links_left(&self, node: &str, brokers: &BTreeSet<String>, present: &Nodes) -> Vec<StopReason> {
         let Dependencies { env, plane: plane @ Plane::Nats(_), .. } = &self.deps else { return Vec::new() };
         let staying =
@@ -285,7 +289,7 @@ impl Shared {
     async fn replicas_left(&self, node: &str) -> Vec<StopReason> {
         let Plane::Nats(store) = &self.deps.plane else { return Vec::new() };
         let env = &self.deps.env;
-        let by = env.now() + CATCH_UP_WITHIN;
+        let by = env.now() + CATCH_UP_TIMEOUT;
         loop {
             let reasons = match store.replicas().await {
                 Ok(buckets) => without_majority(node, &buckets),
@@ -294,7 +298,7 @@ impl Shared {
             if reasons.is_empty() || env.now() >= by {
                 return reasons;
             }
-            env.sleep(CATCH_UP_WITHIN / 10).await;
+            env.sleep(CATCH_UP_TIMEOUT / 10).await;
         }
     }
 }
@@ -311,7 +315,7 @@ fn roles_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopReaso
         }
     }
     let reason = if says_all { no } else { unknown };
-    (!own.is_empty()).then(|| reason(format!("no other live node reports {}", some("role", &own))))
+    (!own.is_empty()).then(|| reason(format!("no other live node reports {}", list_names("role", &own))))
 }
 
 /// The client nodes whose join credential no other live member admits.
@@ -327,12 +331,12 @@ fn clients_left(node: &str, about: &Presence, present: &Nodes) -> Option<StopRea
     let clients: BTreeSet<String> =
         present.iter().filter(|(_, about)| depends(about)).map(|(id, _)| id.clone()).collect();
     (!clients.is_empty()).then(|| {
-        let clients = some("client node", &clients);
+        let clients = list_names("client node", &clients);
         no(format!("no other live member admits {clients}. Give all members the same credentials_file"))
     })
 }
 
-/// The only node with the role `data` may stop, or no rolling upgrade could pass it.
+/// Stopping the only node with the role `data` gives just a warning. Otherwise it would block every rolling upgrade.
 fn data_warning(node: &str, present: &Nodes) -> Option<String> {
     let keepers = present.iter().filter(|(_, about)| about.roles.iter().flatten().any(|role| role == "data"));
     keepers.map(|(id, _)| id).eq([node]).then(|| {
@@ -384,14 +388,15 @@ fn without_majority(node: &str, buckets: &[(String, Vec<ReplicaState>)]) -> Vec<
     }
     let reason = |(broker, (buckets, is_offline)): (&str, (BTreeSet<String>, bool))| {
         let state = if is_offline { "is away" } else { "does not have all records yet" };
-        no(format!("the broker of {broker} {state}: {}", some("bucket", &buckets)))
+        no(format!("the broker of {broker} {state}: {}", list_names("bucket", &buckets)))
     };
-    let alone = (!alone.is_empty()).then(|| no(format!("its broker has the only copy of {}", some("bucket", &alone))));
+    let alone =
+        (!alone.is_empty()).then(|| no(format!("its broker has the only copy of {}", list_names("bucket", &alone))));
     alone.into_iter().chain(behind.into_iter().map(reason)).collect()
 }
 
-/// Names the first of these.
-fn some(what: &str, names: &BTreeSet<String>) -> String {
+/// Lists at most [`NAMED_MAX`] of the names.
+fn list_names(what: &str, names: &BTreeSet<String>) -> String {
     let first = names.iter().take(NAMED_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
     match names.len() {
         1 => format!("the {what} {first}"),

@@ -1,7 +1,10 @@
 //! Undoes a revision: on request, or because no operator confirmed it in time.
 //!
-//! Every node watches the trial. The undo expects the tried revision, so of several nodes one succeeds, and a newer activation
-//! cancels it. Uses the copy that the activation kept. Tests: `control/tests`.
+//! A bad revision can break the node that activated it, so a timer on that node would not be enough. The trial is
+//! therefore a record in the store, and every node watches it. The undo is a compare-and-set that expects the revision
+//! on trial. So only one node succeeds, and a newer activation cancels the undo.
+//!
+//! Uses the copy of the earlier revision that `activate` keeps. Tests: `control/tests/trial.rs`.
 
 use std::time::Duration;
 
@@ -14,26 +17,27 @@ use sha2::{Digest, Sha256};
 
 use super::activate::{ActivateError, Activated, Author, AuthorKind, Expect};
 use super::document::Content;
-use super::{Control, Shared, fetch};
+use super::{Control, SharedControl, fetch};
 use crate::api::config::Undone;
 use crate::api::payload::{Payload, RevisionKept, RevisionUndone};
 use crate::plane::on;
 
-/// What a digest is sealed for.
-pub(super) const PURPOSE: &str = "config-digest";
+/// The purpose under which the keyring seals a document's digest.
+pub(super) const DIGEST_PURPOSE: &str = "config-digest";
 
 /// The events after an undo and after a confirmation.
 pub(super) const UNDONE: &str = "config_revision_undone";
 pub(super) const CONFIRMED: &str = "config_revision_confirmed";
 
 /// For how long a deposed leader may still answer reads.
-const DEPOSED_FOR: Duration = Duration::from_secs(30);
+const STALE_LEADER_TIME: Duration = Duration::from_secs(30);
 
 /// The nodes spread an undo over this time, so that usually one of them writes.
-const SPREAD: Duration = Duration::from_secs(1);
+const UNDO_JITTER: Duration = Duration::from_secs(1);
 
 impl Control {
-    /// Returns to the revision before the active one. The undone content is refused from then on, until it is asked for again.
+    /// Returns to the revision before the active one.
+    /// The undone content is refused from then on, until it is asked for again.
     ///
     /// # Errors
     /// As [`Control::activate`]; [`ActivateError::NotFound`] when no earlier revision is kept.
@@ -54,8 +58,8 @@ impl Control {
     /// # Errors
     /// Unknown.
     pub async fn trial(&self) -> Result<Option<Duration>, ActivateError> {
-        match self.0.pointer().await? {
-            Some(current) => self.0.time_left(&current).await,
+        match self.0.read_pointer().await? {
+            Some(current) => self.0.trial_time_left(&current).await,
             None => Ok(None),
         }
     }
@@ -67,69 +71,66 @@ pub(crate) async fn undo_if(
     author: &Author,
     expect: &Expect,
 ) -> Result<(Activated, Undone), ActivateError> {
-    let Some(current) = control.0.expected(expect).await? else { return Err(ActivateError::none_active()) };
+    let Some(current) = control.0.read_expected_pointer(expect).await? else {
+        return Err(ActivateError::none_active());
+    };
     control.0.undo(&current, author).await
 }
 
 /// As [`Control::confirm`], if the active revision is the expected one.
 pub(crate) async fn confirm_if(control: &Control, author: &Author, expect: &Expect) -> Result<bool, ActivateError> {
     let shared = &control.0;
-    let Some(Target { revision, epoch, .. }) = shared.expected(expect).await? else { return Ok(false) };
+    let Some(Target { revision, epoch, .. }) = shared.read_expected_pointer(expect).await? else { return Ok(false) };
     if !on!(&shared.deps.plane, store => store.config().end_trial(&revision).await)? {
         return Ok(false);
     }
     let payload = Payload::Kept(RevisionKept { revision_id: revision.clone(), epoch, by: author.name.clone() });
-    shared.record(CONFIRMED, false, format!("{revision} confirmed by {}", author.name), payload).await;
+    shared.record_event(CONFIRMED, false, format!("{revision} confirmed by {}", author.name), payload).await;
     Ok(true)
 }
 
-impl Shared {
-    /// The pointer, if it meets the condition.
-    pub(super) async fn expected(&self, expect: &Expect) -> Result<Option<Target>, ActivateError> {
-        match (expect, self.pointer().await?) {
-            (Expect::Revision(expected), Some(current)) if *expected != current.revision => {
-                Err(ActivateError::Advanced { current: current.revision })
-            }
-            (Expect::Revision(_), None) => Err(ActivateError::none_active()),
-            (Expect::Absent, Some(current)) => Err(ActivateError::AlreadyConfigured { current: current.revision }),
-            (_, current) => Ok(current),
-        }
+impl SharedControl {
+    /// Reads the pointer, and refuses one that does not meet the condition.
+    pub(super) async fn read_expected_pointer(&self, expect: &Expect) -> Result<Option<Target>, ActivateError> {
+        let current = self.read_pointer().await?;
+        expect.check(current.as_ref())?;
+        Ok(current)
     }
 
-    /// Waits for the trial of each revision that becomes active.
+    /// Undoes each active revision whose trial runs out. It never returns.
     pub(super) async fn watch_trials(&self) {
         let env = &self.deps.env;
         let mut targets = self.target.subscribe();
-        let mut since = env.now();
+        let mut seen_at = env.now();
         loop {
             let target = targets.borrow_and_update().clone();
             let wait = match &target {
                 None => None,
-                Some(target) => match self.time_left(target).await {
+                Some(target) => match self.trial_time_left(target).await {
                     Ok(Some(left)) if left.is_zero() => {
-                        env.sleep(env.jitter(SPREAD)).await;
+                        env.sleep(env.jitter(UNDO_JITTER)).await;
                         self.undo_unconfirmed(target).await;
-                        Some(self.interval())
+                        Some(self.next_poll_interval())
                     }
-                    // A deposed leader does not know the newest trial.
-                    Ok(None) if env.now().since(since) < DEPOSED_FOR => Some(self.interval()),
+                    // A deposed leader would not know the trial yet, so the node asks again for a while.
+                    Ok(None) if env.now().since(seen_at) < STALE_LEADER_TIME => Some(self.next_poll_interval()),
                     Ok(left) => left,
                     Err(error) => {
                         tracing::warn!(%error, "config_trial_unreadable");
-                        Some(self.interval())
+                        Some(self.next_poll_interval())
                     }
                 },
             };
             tokio::select! {
                 () = env.sleep(wait.unwrap_or(Duration::MAX)) => {}
                 // The sender lives as long as this task.
-                _always = targets.changed() => since = env.now(),
+                _always = targets.changed() => seen_at = env.now(),
             }
         }
     }
 
     /// How long a revision is still on trial.
-    pub(super) async fn time_left(&self, target: &Target) -> Result<Option<Duration>, ActivateError> {
+    pub(super) async fn trial_time_left(&self, target: &Target) -> Result<Option<Duration>, ActivateError> {
         let trial = on!(&self.deps.plane, store => store.config().trial(&target.revision).await)?;
         Ok(trial.and_then(|trial| match trial.record.state {
             Trial::Armed(seconds) => Some(Duration::from_secs(seconds.into()).saturating_sub(trial.age)),
@@ -139,7 +140,7 @@ impl Shared {
 
     async fn undo_unconfirmed(&self, target: &Target) {
         // An operator may have confirmed it, or another node may have undone it.
-        if !matches!(self.time_left(target).await, Ok(Some(left)) if left.is_zero()) {
+        if !matches!(self.trial_time_left(target).await, Ok(Some(left)) if left.is_zero()) {
             return;
         }
         let author = Author { name: self.options.node.clone(), kind: AuthorKind::Node };
@@ -161,17 +162,18 @@ impl Shared {
             return Err(ActivateError::NotFound(why));
         };
         let summary = Content::open(&self.deps.keyring, &body)?.summary;
-        // A node that cannot open the content marks the revision without it. No document has the digest of `null`.
-        let content = self.content(current).await?.1.unwrap_or_else(|_| Content::new("", &Value::Null));
+        // If this node cannot open the content, it records the digest of `null`, which matches no document.
+        let content = self.open_active(current).await?.content.unwrap_or_else(|_| Content::new("", &Value::Null));
         let earlier = fetch::revision(&was.revision, &was.origin, &summary, body.clone());
-        // The next apply adopts it. A full disk must not keep the fleet on a bad revision.
+        // A full disk must not keep the fleet on a bad revision.
+        // After a failure, the next apply adds it to the history.
         if let Err(error) = self.deps.local.add_revision(earlier).await {
             tracing::warn!(%error, revision = was.revision, "revision_not_adopted");
         }
         let proposal = Proposal { expect: Some(undone.clone()), ..Proposal::new(&*was.revision, was.origin.clone()) };
         let target = self.move_pointer(&proposal, body, self.deps.env.wall(), &author.name).await?;
-        // `--wait` expects the mark soon, so it does not wait for the cleanup.
-        let marked = self.arm(undone, &content, Trial::Undone);
+        // `rollout` waits only briefly for the record of the undo, so its write runs beside the announcement.
+        let marked = self.write_trial(undone, &content, Trial::Undone);
         let (marked, activated) = tokio::join!(marked, self.announce(target, &summary));
         if let Err(error) = marked {
             tracing::warn!(%error, revision = undone, "config_undo_not_marked");
@@ -180,22 +182,23 @@ impl Shared {
         let revision_id = revision.clone();
         let by = author.name.clone();
         let payload = Payload::Undone(RevisionUndone { undone: undone.clone(), revision_id, epoch: *epoch, by });
-        self.record(UNDONE, false, format!("{undone} undone by {}: {revision} is active", author.name), payload).await;
+        self.record_event(UNDONE, false, format!("{undone} undone by {}: {revision} is active", author.name), payload)
+            .await;
         let created_by = current.origin.author.clone();
         Ok((activated, Undone { revision_id: undone.clone(), created_by, summary: content.summary.clone() }))
     }
 
-    /// The revision with this content that was undone last.
-    pub(super) async fn undone(&self, content: &Content) -> Result<Option<String>, ActivateError> {
+    /// The revision that was undone last, if it had this content.
+    pub(super) async fn undone_with_content(&self, content: &Content) -> Result<Option<String>, ActivateError> {
         let Some(record) = on!(&self.deps.plane, store => store.config().undone().await)? else { return Ok(None) };
-        let digest = self.deps.keyring.open(PURPOSE, record.content.bytes());
-        // A digest under a lost key recognises nothing.
+        let digest = self.deps.keyring.open(DIGEST_PURPOSE, record.content.bytes());
+        // A digest whose key is lost matches no content.
         Ok(digest.is_ok_and(|digest| digest[..] == Sha256::digest(&content.text)[..]).then_some(record.revision))
     }
 
-    /// A digest that only the fleet's nodes can compare.
-    pub(super) fn mark(&self, content: &Content) -> Result<Sealed, ActivateError> {
-        let sealed = self.deps.keyring.seal(PURPOSE, &Sha256::digest(&content.text))?;
+    /// The digest of a document, sealed so that only the fleet's nodes can compare it.
+    pub(super) fn sealed_digest(&self, content: &Content) -> Result<Sealed, ActivateError> {
+        let sealed = self.deps.keyring.seal(DIGEST_PURPOSE, &Sha256::digest(&content.text))?;
         Sealed::new(sealed).map_err(ActivateError::BadArgument)
     }
 }

@@ -11,7 +11,7 @@ use super::activate::{ActivateError, Activated, Author, Expect, seal_document};
 use super::document::Content;
 use super::reload::RELOADED;
 use super::secrets::REVEALED;
-use super::{Control, Shared, fetch};
+use super::{Control, SharedControl, fetch};
 use crate::api::payload::{Payload, RevisionKept, SecretUsed};
 use crate::plane::on;
 
@@ -22,7 +22,8 @@ pub(crate) async fn unchanged(
     expect: &Expect,
 ) -> Result<Option<String>, ActivateError> {
     let shared = &control.0;
-    // No write follows that would expose the old pointer of a cut-off leader.
+    // A leader that is cut off returns a stale pointer, and no write follows that would expose it.
+    // So this reads by a quorum.
     let current = on!(&shared.deps.plane, store => store.config().target_by_quorum().await)?;
     let is_expected = |current: &Target| match expect {
         Expect::Any => true,
@@ -30,15 +31,17 @@ pub(crate) async fn unchanged(
         Expect::Absent => false,
     };
     let Some(current) = current.filter(is_expected) else { return Ok(None) };
-    match shared.content(&current).await {
-        Ok((_, Ok(active))) => Ok((active.text == Content::new("", document).text).then_some(current.revision)),
+    match shared.open_active(&current).await.map(|active| active.content) {
+        Ok(Ok(active)) => Ok((active.text == Content::new("", document).text).then_some(current.revision)),
         // The document replaces a revision that this node cannot open, or that has just been replaced.
-        Ok((_, Err(_))) | Err(ActivateError::Advanced { .. }) => Ok(None),
+        Ok(Err(_)) | Err(ActivateError::Advanced { .. }) => Ok(None),
         Err(error) => Err(error),
     }
 }
 
-/// The id and the document of a revision, by default of the active one. Only with a `reader` it has no masks, and an event says so.
+/// The id and the document of a revision, by default of the active one.
+///
+/// Credentials are masked, unless a `reader` is given. An event then records who has read them.
 pub(crate) async fn export(
     control: &Control,
     revision: Option<String>,
@@ -51,8 +54,8 @@ pub(crate) async fn export(
             (id, document)
         }
         None => {
-            let current = shared.pointer().await?.ok_or_else(ActivateError::none_active)?;
-            let document = shared.content(&current).await?.1?.document()?;
+            let current = shared.read_pointer().await?.ok_or_else(ActivateError::none_active)?;
+            let document = shared.open_active(&current).await?.content?.document()?;
             (current.revision, document)
         }
     };
@@ -61,7 +64,9 @@ pub(crate) async fn export(
         return Ok((id, document));
     };
     let payload = Payload::Secret(SecretUsed { name: id.clone(), by: reader.name.clone() });
-    shared.record(REVEALED, false, format!("{} exported revision {id} without masks", reader.name), payload).await;
+    shared
+        .record_event(REVEALED, false, format!("{} exported revision {id} without masks", reader.name), payload)
+        .await;
     Ok((id, document))
 }
 
@@ -74,7 +79,7 @@ pub(crate) async fn reactivate(
 ) -> Result<Activated, ActivateError> {
     let shared = &control.0;
     let activated = loop {
-        let activated = match shared.expected(expect).await? {
+        let activated = match shared.read_expected_pointer(expect).await? {
             Some(current) if current.revision == id => Box::pin(shared.reload(&current, author)).await,
             current => Box::pin(shared.point_back(id, current.as_ref(), author)).await,
         };
@@ -86,11 +91,11 @@ pub(crate) async fn reactivate(
     let revision_id = id.to_owned();
     let by = author.name.clone();
     let payload = Payload::Kept(RevisionKept { revision_id, epoch: activated.epoch, by });
-    shared.record(RELOADED, false, format!("{id} activated again by {}", author.name), payload).await;
+    shared.record_event(RELOADED, false, format!("{id} activated again by {}", author.name), payload).await;
     Ok(activated)
 }
 
-impl Shared {
+impl SharedControl {
     /// Moves the pointer from `current` to a revision of this node's history.
     async fn point_back(&self, id: &str, current: Option<&Target>, by: &Author) -> Result<Activated, ActivateError> {
         let stored = self.stored_revision(id).await?;
@@ -113,7 +118,8 @@ impl Shared {
             expect_absent: current.is_none(),
             ..Proposal::new(id, fetch::origin(&stored))
         };
-        let activated = self.publish(&proposal, body, self.deps.env.wall(), &content.summary, &by.name).await?;
+        let activated =
+            self.move_and_announce(&proposal, body, self.deps.env.wall(), &content.summary, &by.name).await?;
         Ok(Activated { warnings, ..activated })
     }
 }

@@ -199,7 +199,7 @@ async fn older_apply_leaves_a_newer_own_revision() {
     let older = node.control.target().unwrap();
     *node.build.does.lock() = Does::Hangs;
     let second = node.apply("two").await;
-    node.control.0.realign(&older).await;
+    node.control.0.align_local_revision(&older).await;
     assert_eq!(node.local().active().await.unwrap().unwrap().revision, second.revision);
 }
 

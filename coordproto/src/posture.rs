@@ -1,16 +1,23 @@
-//! Decides what a node does about its own work while it is behind the company's current epoch.
+//! Decides a node's posture: whether it keeps working while it has not applied the company's current epoch.
 //!
-//! Times are the process's monotonic clock, counted from its start: a wall clock that jumps decides nothing.
-//! [`track`] turns events into inputs, [`gate`] says which work a posture admits. Tests: `posture/tests.rs`, `posture/model.rs`.
+//! A node that cannot apply a revision keeps its previous company. If it always kept working, one misconfigured node
+//! would run outdated agents forever. If it always stopped, one bad revision would stop the whole fleet. So a node
+//! gives up its work only when a peer has applied the epoch, which proves that the revision is good.
+//! `docs/internals/node.md` has each rule's reason.
 //!
 //! The first rule that matches decides:
 //!
-//! 1. The control plane cannot be read: a node that sheds work continues to, any other serves.
-//! 2. Nothing newer than the applied epoch: serve.
-//! 3. No failed attempt, and late by less than the grace: wait. Every good rollout has such nodes.
-//! 4. A peer applied the epoch: shed, or stuck after the last attempt.
-//! 5. A peer reported the epoch, or an attempt failed here: isolated. The revision is bad, not the node.
-//! 6. No evidence at all: wait.
+//! 1. The pointer cannot be read: a node that sheds work continues to, and any other serves.
+//! 2. Nothing is newer than the applied epoch: serve.
+//! 3. No attempt has failed, and the node is late by less than the grace: wait. Every good rollout has such nodes.
+//! 4. The peers' reports cannot be read: as in rule 1.
+//! 5. A peer applied the epoch: shed, or stuck after the last attempt.
+//! 6. An attempt failed here or on a peer: isolated. The revision is bad, not the node.
+//! 7. No node has reported on the epoch: wait.
+//!
+//! Times are those of the process's monotonic clock, counted from its start, so a jump of the wall clock changes no
+//! posture. [`track`] turns events into inputs, and [`gate`] says which work a posture admits. Tests:
+//! `posture/tests.rs`, `posture/model.rs`.
 
 use std::time::Duration;
 
@@ -93,7 +100,7 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// How long propagation explains a lag. A lag of exactly this length is confirmed.
+    /// How long a node may be late without a failure before it consults its peers. A lag of exactly this length is too long.
     pub fn grace(self) -> Duration {
         self.interval * 3
     }

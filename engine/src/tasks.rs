@@ -2,9 +2,17 @@
 //!
 //! Dropping a [`Task`] handle ends its task. Work that must outlive its caller starts with [`detach`], with a comment that says
 //! why. Tests: in this file.
+//!
+//! tokio compiles about 50 functions for each type of task, and a node has hundreds of types. So the work and its result are boxed,
+//! and the runtime sees one type.
 
+use std::any::Any;
 use std::future::Future;
 use std::io;
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::task::JoinHandle;
 
 use crate::meter::Meter;
 
@@ -14,9 +22,24 @@ thread_local! {
     pub(crate) static SIMULATED: std::cell::RefCell<Option<crate::env::Env>> = const { std::cell::RefCell::new(None) };
 }
 
+/// The result of any task.
+type BoxedResult = Box<dyn Any + Send>;
+
+fn box_result<T: Send + 'static>(result: T) -> BoxedResult {
+    Box::new(result)
+}
+
+fn unbox_result<T: 'static>(result: BoxedResult) -> T {
+    *result.downcast().expect("a task's handle has the type of its result")
+}
+
 /// A running task that ends when this handle is dropped.
 #[must_use = "dropping the handle ends the task"]
-pub struct Task<T>(tokio::task::JoinHandle<T>);
+pub struct Task<T> {
+    handle: JoinHandle<BoxedResult>,
+    /// [`unbox_result`]. As a field, it spares users of the handle the bound `T: 'static`.
+    unbox: fn(BoxedResult) -> T,
+}
 
 impl<T> Task<T> {
     /// Waits for the task's result.
@@ -24,45 +47,55 @@ impl<T> Task<T> {
     /// # Panics
     /// When the task panicked. The panic continues here.
     pub async fn join(mut self) -> T {
-        match (&mut self.0).await {
-            Ok(value) => value,
-            Err(error) => match error.try_into_panic() {
-                Ok(panic) => std::panic::resume_unwind(panic),
-                Err(error) => {
-                    end_with_runtime().await;
-                    panic!("a task was ended from outside while it was waited for: {error}")
-                }
-            },
-        }
+        let result = join_boxed(&mut self.handle).await;
+        (self.unbox)(result)
     }
 
     /// Whether the task has ended.
     pub fn is_finished(&self) -> bool {
-        self.0.is_finished()
+        self.handle.is_finished()
     }
 }
 
 impl<T> Drop for Task<T> {
     fn drop(&mut self) {
-        self.0.abort();
+        self.handle.abort();
+    }
+}
+
+async fn join_boxed(handle: &mut JoinHandle<BoxedResult>) -> BoxedResult {
+    match handle.await {
+        Ok(result) => result,
+        Err(error) => match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(error) => {
+                end_with_runtime().await;
+                panic!("a task was ended from outside while it was waited for: {error}")
+            }
+        },
     }
 }
 
 /// Starts a task that ends when the returned handle is dropped.
-#[expect(clippy::disallowed_methods, reason = "this is the one place")]
 pub fn spawn<F>(work: F) -> Task<F::Output>
 where
     F: Future + Send + 'static,
     F::Output: Send + 'static,
 {
-    Task(tokio::task::spawn(work))
+    let handle = spawn_boxed(Box::pin(work.map(box_result)));
+    Task { handle, unbox: unbox_result }
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the one place")]
+fn spawn_boxed(work: BoxFuture<'static, BoxedResult>) -> JoinHandle<BoxedResult> {
+    tokio::task::spawn(work)
 }
 
 /// Never returns if the caller's runtime is shutting down. That ends its tasks in any order, so one can see the end of another.
 pub(crate) async fn end_with_runtime() {
     // Such a runtime refuses new tasks before it ends the first.
     let mut probe = spawn(async {});
-    if (&mut probe.0).await.is_err() {
+    if (&mut probe.handle).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
@@ -75,6 +108,10 @@ pub fn detach<F>(work: F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
+    detach_boxed(Box::pin(work));
+}
+
+fn detach_boxed(work: BoxFuture<'static, ()>) {
     match tokio::runtime::Handle::try_current() {
         Ok(runtime) => drop(runtime.spawn(Meter::carried(work))),
         Err(_) => tracing::debug!("task_not_started_without_a_runtime"),
@@ -85,7 +122,6 @@ where
 ///
 /// # Panics
 /// When the work panicked. The panic continues here.
-#[expect(clippy::disallowed_methods, reason = "this is the one place")]
 pub async fn blocking<F, T>(work: F) -> T
 where
     F: FnOnce() -> T + Send + 'static,
@@ -96,7 +132,13 @@ where
         Box::pin(env.sleep(std::time::Duration::from_millis(env.below(3)))).await;
         return work();
     }
-    Task(tokio::task::spawn_blocking(work)).join().await
+    let handle = spawn_blocking_boxed(Box::new(|| box_result(work())));
+    Task { handle, unbox: unbox_result }.join().await
+}
+
+#[expect(clippy::disallowed_methods, reason = "this is the one place")]
+fn spawn_blocking_boxed(work: Box<dyn FnOnce() -> BoxedResult + Send>) -> JoinHandle<BoxedResult> {
+    tokio::task::spawn_blocking(work)
 }
 
 /// Starts a named OS thread.
@@ -135,7 +177,7 @@ mod tests {
             while !awaited.is_finished() {
                 std::thread::yield_now();
             }
-            assert_eq!(futures_util::FutureExt::now_or_never(awaited.join()), None);
+            assert_eq!(awaited.join().now_or_never(), None);
             report.send("waits").unwrap();
         });
         assert_eq!(reports.recv(), Ok("runs"));

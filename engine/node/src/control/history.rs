@@ -80,7 +80,7 @@ impl Control {
             }
         };
         let new = pretty(new);
-        Ok(similar::TextDiff::from_lines(&old, &new).unified_diff().context_radius(3).to_string())
+        Ok(crate::support::diff::unified(&old, &new))
     }
 
     /// Writes an earlier document as a new revision, and activates it.

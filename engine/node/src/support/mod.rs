@@ -1,5 +1,6 @@
-//! Helpers that know nothing of a node: process groups, limits of JSON, outgoing HTTP, races and redaction.
+//! Helpers that know nothing of a node: diffs, process groups, limits of JSON, outgoing HTTP, races and redaction.
 
+pub(crate) mod diff;
 pub(crate) mod group;
 pub(crate) mod json;
 pub(crate) mod outbound;

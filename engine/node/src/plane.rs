@@ -35,12 +35,9 @@ pub enum Plane {
     Nats(Coordination),
     /// In this process, for a single node.
     Memory(Coordination<Buckets<Memory>>),
-    /// In this process, with faults that a test chooses.
+    /// On a store of a test, such as one with faults or on simulated brokers.
     #[cfg(test)]
-    Faulty(Coordination<Buckets<engine::store::faulty::Faulty<engine::store::counting::Counting<Memory>>>>),
-    /// On simulated brokers.
-    #[cfg(test)]
-    Simulated(Coordination<Buckets<engine::sim::Link>>),
+    Test(Coordination<Buckets<kit::AnyStore>>),
 }
 
 impl From<Coordination> for Plane {
@@ -62,9 +59,7 @@ macro_rules! on {
             $crate::plane::Plane::Nats($handle) => $work,
             $crate::plane::Plane::Memory($handle) => $work,
             #[cfg(test)]
-            $crate::plane::Plane::Faulty($handle) => $work,
-            #[cfg(test)]
-            $crate::plane::Plane::Simulated($handle) => $work,
+            $crate::plane::Plane::Test($handle) => $work,
         }
     };
 }

@@ -15,6 +15,7 @@ use engine::store::counting::Counting;
 use engine::store::faulty::{Fault, Faulty};
 use engine::store::memory::Memory;
 use engine::{Acquire, Coordination, Lease, coordination};
+use kit::AnyStore;
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -31,8 +32,8 @@ pub(crate) const TTL: Duration = Duration::from_secs(45);
 /// A connection to the store.
 pub(crate) type Link = Faulty<Counting<Memory>>;
 /// One node's handle on the store.
-pub(crate) type Joined = Coordination<Buckets<Link>>;
-pub(crate) type Held = Lease<Buckets<Link>>;
+pub(crate) type Joined = Coordination<Buckets<AnyStore>>;
+pub(crate) type Held = Lease<Buckets<AnyStore>>;
 
 pub(crate) struct Fleet<P = ()> {
     part: P,
@@ -87,7 +88,7 @@ impl<P> Fleet<P> {
     }
 
     pub(crate) async fn plane(&self, node: &str) -> Plane {
-        Plane::Faulty(self.join(node).await)
+        Plane::Test(self.join(node).await)
     }
 
     /// Opens a node's database, which stays when the node ends.
@@ -129,7 +130,8 @@ pub(crate) fn options(node: &str) -> coordination::Options {
 }
 
 pub(crate) async fn open(env: &Env, store: &Link, node: &str) -> Joined {
-    Box::pin(Coordination::open(env.clone(), store, options(node))).await.unwrap()
+    let store = AnyStore::new(store.clone());
+    Box::pin(Coordination::open(env.clone(), &store, options(node))).await.unwrap()
 }
 
 /// Takes a node's presence, which must be free.

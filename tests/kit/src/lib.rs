@@ -2,6 +2,7 @@
 #![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
 #![expect(missing_docs, reason = "only this repository's tests use the package")]
 
+mod any_store;
 mod command;
 mod fleet;
 mod hooked;
@@ -11,6 +12,7 @@ mod pki;
 pub mod provider;
 mod wait;
 
+pub use self::any_store::{AnyBucket, AnyScan, AnyStore};
 pub use self::command::{run, text};
 pub use self::fleet::{Fleet, ROUTED, TOKEN};
 pub use self::hooked::{Hooked, Hooks};

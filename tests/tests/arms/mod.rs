@@ -11,9 +11,11 @@ use engine::broker::{Cluster, Settings};
 use engine::env::Env;
 use engine::jetstream::{Jetstream, Options};
 use engine::sim::{Brokers, Link};
+use engine::store::Store;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 use engine::store::nats::Nats;
+use kit::AnyStore;
 use tests::{Fixture, answers_at_once, eventually};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::OnceCell;
@@ -24,7 +26,8 @@ static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| Runtime::new().expect("a ru
 static ONE: OnceCell<Arm> = OnceCell::const_new();
 static THREE: OnceCell<Arm> = OnceCell::const_new();
 
-type Case<S> = fn(Fixture<S>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
+/// All arms have one type of store, so each case is compiled once.
+type Case = fn(Fixture<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A cluster and a connection to it. It is never dropped, and its members end with the process.
 struct Arm {
@@ -59,12 +62,12 @@ impl Arm {
 }
 
 /// A new in-memory store for each case. Its clock jumps to the next awaited instant, so waits are exact.
-pub(crate) fn memory(case: &str, run: Case<Memory>) {
+pub(crate) fn memory(case: &str, run: Case) {
     in_memory(case, run, true, |store, _| store);
 }
 
 /// An in-memory store that stores conditional writes but replies with a refusal. Every case must still pass.
-pub(crate) fn refused_though_stored(case: &str, run: Case<Faulty<Memory>>) {
+pub(crate) fn refused_though_stored(case: &str, run: Case) {
     in_memory(case, run, false, |store, env| {
         let refusals = [Fault::Refused, Fault::RefusedAsNewer];
         let mut refusals = refusals.into_iter().cycle();
@@ -80,22 +83,22 @@ pub(crate) fn refused_though_stored(case: &str, run: Case<Faulty<Memory>>) {
     });
 }
 
-fn in_memory<S>(case: &str, run: Case<S>, counts: bool, decorated: impl FnOnce(Memory, Env) -> S) {
+fn in_memory<S: Store>(case: &str, run: Case, counts: bool, decorated: impl FnOnce(Memory, Env) -> S) {
     let env = Env::system();
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
-        let store = decorated(Memory::new(env.clone()), env.clone());
+        let store = AnyStore::new(decorated(Memory::new(env.clone()), env.clone()));
         run(Fixture { env, store, prefix: case.to_owned(), replicas: 3, leaps: true, counts }).await;
     });
 }
 
 /// Three simulated brokers without faults. Requests take time, and followers apply writes later.
-pub(crate) fn simulated(case: &str, run: Case<Link>) {
+pub(crate) fn simulated(case: &str, run: Case) {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
         let env = Env::simulated(1, Env::system().wall());
         let brokers = Brokers::new(2, 3, env.wall());
-        let store = Link::new(&brokers, case, env.clone(), None);
+        let store = AnyStore::new(Link::new(&brokers, case, env.clone(), None));
         let _running = engine::tasks::spawn(brokers.clone().run(env.clone()));
         tests::DELIVER.set(Some(Box::new(move || {
             let mut net = brokers.net();
@@ -110,23 +113,23 @@ pub(crate) fn simulated(case: &str, run: Case<Link>) {
     });
 }
 
-pub(crate) fn one_broker(case: &str, run: Case<Nats>) {
+pub(crate) fn one_broker(case: &str, run: Case) {
     on(&ONE, 1, case, run);
 }
 
 /// Three brokers, with a replica of every bucket on each.
-pub(crate) fn three_brokers(case: &str, run: Case<Nats>) {
+pub(crate) fn three_brokers(case: &str, run: Case) {
     on(&THREE, 3, case, run);
 }
 
-fn on(arm: &'static OnceCell<Arm>, members: u8, case: &str, run: Case<Nats>) {
+fn on(arm: &'static OnceCell<Arm>, members: u8, case: &str, run: Case) {
     RUNTIME.block_on(async {
         let arm = arm.get_or_init(|| Arm::start(members)).await;
         let store = Nats::new(arm.jetstream.clone(), Storage::File);
         let env = arm.jetstream.env().clone();
         run(Fixture {
             env,
-            store: store.clone(),
+            store: AnyStore::new(store.clone()),
             prefix: case.to_owned(),
             replicas: members,
             leaps: false,

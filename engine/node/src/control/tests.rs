@@ -128,7 +128,7 @@ impl Fleet {
         };
         set(&mut options);
         let local = self.database(&env, name).await;
-        let deps = Dependencies { env, plane: Plane::Faulty(store), local, keyring, runtime: Runtime::default() };
+        let deps = Dependencies { env, plane: Plane::Test(store), local, keyring, runtime: Runtime::default() };
         let (reconciler, control) = super::new(deps, options);
         let running = tasks::spawn(async move { reconciler.run().await.expect("the node starts") });
         Node { control, build, after, variables, running, _presence: presence }

@@ -178,7 +178,7 @@ impl Fleet {
         let env = Env::seeded(name.bytes().map(u64::from).sum());
         let (counted, store, fleet) = self.join_apart(&env, name).await;
         let running = start(&env, &fleet, runtime, &self.work);
-        Node { counted, store, plane: Plane::Faulty(fleet), running }
+        Node { counted, store, plane: Plane::Test(fleet), running }
     }
 
     fn shares(&self) -> BTreeMap<String, usize> {

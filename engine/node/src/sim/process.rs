@@ -97,11 +97,12 @@ impl Process {
         let (own, store, router) = (env.clone(), link.clone(), api.router());
         life.begin(async move {
             let join = async |fleet: &FleetJoiner<'_>, _| {
-                let open = async || Coordination::open(own.clone(), &store, options.clone()).await;
+                let any_store = kit::AnyStore::new(store.clone());
+                let open = async || Coordination::open(own.clone(), &any_store, options.clone()).await;
                 let joined = Box::pin(fleet.retry(open, |_| {})).await?;
                 store.clocks.get_or_init(|| joined.clocks().clone());
                 super::programs::start(&own, &joined);
-                Ok((None, Plane::Simulated(joined)))
+                Ok((None, Plane::Test(joined)))
             };
             Box::pin(run::run_node(&own, (settings, additions), None, &api, join, |_| {}, std::future::pending())).await
         });

@@ -76,8 +76,7 @@ impl Fleet {
         let (env, node) = (self.env.clone(), name.to_owned());
         let store = self.join(name).await;
         let (presence, local) = (testing::announce(&store, about).await, self.database(&env, name).await);
-        let events =
-            Events { env: env.clone(), node, plane: Plane::Faulty(store), local, keyring: self.keyring.clone() };
+        let events = Events { env: env.clone(), node, plane: Plane::Test(store), local, keyring: self.keyring.clone() };
         Node { events, faults: Faults::new(env), has_role, present: watch::Sender::new(false), running: None, presence }
     }
 

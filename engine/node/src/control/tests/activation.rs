@@ -269,8 +269,8 @@ async fn activation_after_a_restored_store_reaches_every_node() {
         let mut lost = node.control.target().unwrap();
         (lost.revision, lost.epoch) = ("cfg-lost".to_owned(), lost.epoch + 1000);
         lost.activated_at += jiff::SignedDuration::from_millis(1);
-        shared.see(Some(&lost));
-        shared.note(coordproto::posture::track::Event::Applied(lost.epoch));
+        shared.note_pointer(Some(&lost));
+        shared.track(coordproto::posture::track::Event::Applied(lost.epoch));
         let mut state = shared.state.lock();
         let report = state.report.as_mut().unwrap();
         (report.revision, report.epoch) = (lost.revision, lost.epoch);

@@ -52,9 +52,9 @@ async fn import_is_later_than_an_activation_by_a_faster_clock() {
     let shared = &node.control.0;
     let target = node.control.target().unwrap();
     let proposal = coordproto::record::config::Proposal::new(&*target.revision, target.origin.clone());
-    let body = shared.content(&target).await.unwrap().0;
+    let body = shared.open_active(&target).await.unwrap().body;
     let at = fleet.env.wall() + jiff::SignedDuration::from_hours(1);
-    let first = shared.publish(&proposal, body, at, "", "n1").await.unwrap();
+    let first = shared.move_and_announce(&proposal, body, at, "", "n1").await.unwrap();
     fleet.converged(&[&node], first.epoch).await;
     fleet.env.sleep(Duration::from_secs(2)).await;
     node.end().await;

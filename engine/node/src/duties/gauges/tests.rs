@@ -81,7 +81,7 @@ impl Fleet {
         let env = self.env.clone();
         let (counted, store, joined) = self.join_apart(&env, name).await;
         let posture = watch::Sender::new(decision(Posture::Serve));
-        let (parts, stop) = self.parts(Plane::Faulty(joined), posture.subscribe()).await;
+        let (parts, stop) = self.parts(Plane::Test(joined), posture.subscribe()).await;
         let parts = Parts { is_non_member, ..parts };
         let (faults, sources) = (parts.faults.clone(), parts.sources.clone());
         let task = tasks::spawn(async move { run(&parts).await });

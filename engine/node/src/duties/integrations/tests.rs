@@ -168,7 +168,7 @@ impl Fleet {
         let (posture, runtime) = (watch::Sender::new(decision(posture)), Runtime::default());
         runtime.publish(self.runtime.current().unwrap());
         let surface = Arc::new(Scripted { env: env.clone(), node: name.to_owned(), outside: self.outside.clone() });
-        let (parts, stop) = self.parts(Plane::Faulty(joined), posture.subscribe()).await;
+        let (parts, stop) = self.parts(Plane::Test(joined), posture.subscribe()).await;
         let parts = Parts { env: self.clock.clone(), runtime, ..parts };
         let own = parts.clone();
         counted.take();

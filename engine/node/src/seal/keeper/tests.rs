@@ -18,9 +18,9 @@ use serde_json::{Value, json};
 use super::*;
 use crate::seal::Key;
 use crate::seal::source::{Source, wrapping_key};
-use crate::testing::{self, Link, TTL};
+use crate::testing::{self, TTL};
 
-type Store = Buckets<Link>;
+type Store = Buckets<kit::AnyStore>;
 
 type Fleet = testing::Fleet<Keepers>;
 
@@ -65,7 +65,7 @@ impl Fleet {
         let (store, _presence) = self.process(name, json!(keyring.opens())).await;
         let keeper = Keeper::new(Options {
             env: self.env.clone(),
-            plane: Plane::Faulty(store.clone()),
+            plane: Plane::Test(store.clone()),
             local: Local::open(&database, self.env.clone()).await.unwrap(),
             keyring: keyring.clone(),
             faults: Faults::new(self.env.clone()),

@@ -32,7 +32,7 @@ impl Fleet {
         let env = Env::seeded(seed);
         let (_, store, fleet) = self.join_apart(&env, name).await;
         let presence = testing::announce(&fleet, json!({crate::observe::changes::STARTED_AT: started_at})).await;
-        let plane = Plane::Faulty(fleet);
+        let plane = Plane::Test(fleet);
         let brakes = Brakes::new(env.clone(), plane.clone(), Changes::new(env.clone(), plane.clone()));
         Process { env, plane, brakes, store, _presence: presence }
     }

@@ -72,7 +72,7 @@ async fn node_at_rest_asks_at_most_sixty_requests_a_minute_beside_its_renewals()
     // The duty of the gauges has its own bound, so its holder has a connection of its own here.
     let (of_gauges, posture) = (Counting::new(fleet.memory.clone()), watch::Sender::new(decision(Posture::Serve)));
     let store = Faulty::new(of_gauges.clone(), fleet.env.clone(), |_| Fault::None);
-    let holder = Plane::Faulty(Coordination::open(fleet.env.clone(), &store, options("holder")).await.unwrap());
+    let holder = Plane::Test(crate::testing::open(&fleet.env, &store, "holder").await);
     let _holder = start_gauges(&fleet, &holder, posture.subscribe()).await;
     let nodes = tokio::join!(fleet.start("n1"), fleet.start("n2"));
     let nodes = [("n1", nodes.0), ("n2", nodes.1)];

@@ -13,7 +13,6 @@ use coordproto::answer::Landing;
 use coordproto::key::Class;
 use coordproto::waiters::{Notice, Tenure};
 use engine::lease::LeaseView;
-use engine::slots::buckets::Buckets;
 use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
 use engine::{Acquire, Coordination, coordination};
 use futures_util::future::{join, join_all};
@@ -47,8 +46,9 @@ impl Fleet {
         fleet.store = Faulty::seeded(fleet.counts.clone(), fleet.env.clone(), rates);
         let node = async |node: &str| loop {
             let options = coordination::Options { lease_ttl: TTL, ..testing::options(node) };
-            if let Ok(store) = Box::pin(Coordination::open(fleet.env.clone(), &fleet.store, options)).await {
-                return Leases::new(fleet.env.clone(), Plane::Faulty(store));
+            let store = kit::AnyStore::new(fleet.store.clone());
+            if let Ok(store) = Box::pin(Coordination::open(fleet.env.clone(), &store, options)).await {
+                return Leases::new(fleet.env.clone(), Plane::Test(store));
             }
         };
         let nodes = [node("n1").await, node("n2").await];
@@ -87,8 +87,8 @@ impl Fleet {
 }
 
 impl Leases {
-    fn library(&self) -> &Coordination<Buckets<crate::testing::Link>> {
-        let Plane::Faulty(library) = &self.plane else { unreachable!() };
+    fn library(&self) -> &crate::testing::Joined {
+        let Plane::Test(library) = &self.plane else { unreachable!() };
         library
     }
 
@@ -330,7 +330,7 @@ async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() 
 #[tokio::test(start_paused = true)]
 async fn clients_and_the_library_exclude_each_other() {
     let f = Fleet::new().await;
-    let Plane::Faulty(library) = &f.nodes[0].plane else { unreachable!() };
+    let Plane::Test(library) = &f.nodes[0].plane else { unreachable!() };
     let Acquire::Held(lease) = library.acquire("lock:report", TTL).await.unwrap() else { panic!("it is free") };
     assert_eq!((f.acquire(1, ANN).await, f.release(0, 1, library.owner()).await), (Err(Some(1)), Err(Some(1))));
     lease.release().await.unwrap();

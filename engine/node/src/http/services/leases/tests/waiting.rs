@@ -75,7 +75,7 @@ async fn handover_from_a_node_that_does_not_listen_takes_four_round_trips_with_i
 async fn early_token_is_not_granted_beside_a_holder_or_after_a_later_tenure() {
     for counter in [Fault::None, Fault::Stale] {
         let f = Fleet::new().await;
-        let Plane::Faulty(store) = &f.nodes[1].plane else { unreachable!() };
+        let Plane::Test(store) = &f.nodes[1].plane else { unreachable!() };
         let request = Terms { holder: "job", secret: BOB, ttl: TTL, value: None }.request(&f.name).unwrap();
         let leases = store.delegated();
         let early = leases.next_token(&request).await.unwrap();
@@ -179,7 +179,7 @@ async fn busy_node_keeps_its_place_and_one_without_the_store_loses_it() {
     for (delay, is_overtaken) in [(SILENCE + TRIP, false), (2 * SLOW_CLAIM_MAX, true)] {
         let f = Fleet::new().await;
         let (_, link, store) = f.join_apart(&f.env, "busy").await;
-        let busy = Leases::new(f.env.clone(), Plane::Faulty(store));
+        let busy = Leases::new(f.env.clone(), Plane::Test(store));
         assert_eq!(f.acquire(0, ANN).await, Ok(1));
         let terms = Terms { holder: "job", secret: BOB, ttl: TTL, value: None };
         let second = async {

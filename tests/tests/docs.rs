@@ -291,9 +291,7 @@ fn released_paths_lead_to_their_answers() {
 fn the_check_runs_what_the_readme_says() {
     const RUN: &str = "cargo run --locked --release -p loadgen --no-default-features -- fleet";
     let (readme, check) = (tree::read("README.md"), tree::read(".ci/run"));
-    for (command, step) in
-        [("cargo test --workspace", "cargo test --workspace"), (RUN, "\"$target/debug/loadgen\" fleet")]
-    {
+    for (command, step) in [("cargo test-all", "cargo test-all"), (RUN, "\"$target/debug/loadgen\" fleet")] {
         assert!(readme.lines().any(|line| line == command), "README.md does not say {command}");
         assert!(check.contains(&format!("\nrun {step}")), ".ci/run does not run {command}");
     }

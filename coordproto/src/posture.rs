@@ -7,7 +7,7 @@
 //!
 //! The first rule that matches decides:
 //!
-//! 1. The pointer cannot be read: a node that sheds work continues to, and any other serves.
+//! 1. The pointer cannot be read: a node that is shed or stuck keeps that posture, and any other node serves.
 //! 2. Nothing is newer than the applied epoch: serve.
 //! 3. No attempt has failed, and the node is late by less than the grace: wait. Every good rollout has such nodes.
 //! 4. The peers' reports cannot be read: as in rule 1.

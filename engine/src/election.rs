@@ -66,7 +66,7 @@ pub(crate) fn deadline(by: Instant) -> Instant {
 }
 
 /// Whether the calling task goes on after this answer.
-pub(crate) fn goes_on(env: &Env, unknown: &Unknown) -> bool {
+pub(crate) fn should_retry(env: &Env, unknown: &Unknown) -> bool {
     matches!(unknown.cause, Cause::Timeout | Cause::NoResponders | Cause::Leaderless | Cause::Disconnected)
         && until().is_some_and(|until| env.now() < until)
 }

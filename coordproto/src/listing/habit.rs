@@ -47,7 +47,7 @@ impl Habit {
         self.stream = stream;
     }
 
-    /// Whether the class mostly rests, and is at least a quarter of its bucket. A mirror holds the whole bucket.
+    /// Whether the bucket gets few writes, and the class is at least a quarter of it. A mirror holds the whole bucket.
     pub fn wants_mirror(&self) -> bool {
         self.credit > 0 && self.keys >= KEYS_LEAST && self.stream.records <= KEYS_MAX.min(self.keys * 4)
     }

@@ -4,7 +4,7 @@
 
 use super::Posture;
 
-/// Work that asks the posture, or must not ask it.
+/// The kinds of work that [`Posture::admission`] decides on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Work {
     /// A message of a seat's inbox or of the ingress subject, before it is verified.
@@ -60,7 +60,7 @@ pub struct Probe {
     pub configured: bool,
     /// Its posture.
     pub posture: Posture,
-    /// What keeps a node from its work that takes no traffic. `None` with the ingress role.
+    /// Why a node without the ingress role cannot work. `None` if it can, or if it has that role.
     pub idle: Option<Idle>,
 }
 

@@ -20,7 +20,7 @@ const SEAT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// # For programs: locks, elections, shards and budgets
 impl<S: Store> Coordination<S> {
-    /// Requests a lease, and answers at once. The engine renews it until it is released, dropped or lost.
+    /// Requests a lease, without waiting for its holder. The engine renews it until it is released, dropped or lost.
     ///
     /// A name is `class:name`, for example `lock:report`. The TTL of a seat or a node is at most
     /// [`Options::lease_ttl`](super::Options::lease_ttl). Any other TTL is at most three hours. Each is in whole milliseconds.
@@ -128,7 +128,7 @@ impl<S: Store> Coordination<S> {
         Ok(self.0.leases.get(&Resource::parse(name)?).await?)
     }
 
-    /// Every lease of a class, for example `lock`, as the leader knows them.
+    /// The live leases of a class, for example `lock`, as the stream's leader knows them.
     ///
     /// # Errors
     /// An invalid class, or unknown. Only a cut-off leader gives a shorter list, for up to 20 s.

@@ -49,7 +49,7 @@ use crate::store::{Bucket, Store, check_size};
 pub enum Claim {
     /// The caller holds the resource.
     Held(Lease),
-    /// The caller does not hold it, and nothing was written.
+    /// The caller does not hold it. A claim that lost to a rival may have used up a fencing token.
     Refused(Refusal),
 }
 
@@ -73,7 +73,8 @@ impl OrSafeDefault for Result<Claim, Error> {
 /// Why a claim was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// A peer holds the resource, or has a claim under way. If the protocol gate is closed too, this is the answer.
+    /// The resource is held, or a claim of it is under way. The holder can be the caller's own process.
+    /// If [`Refusal::OlderProtocol`] applies too, the claim returns this refusal.
     #[error("held by {by}")]
     Held {
         /// The holder.
@@ -200,10 +201,10 @@ pub(super) struct ClaimAttempt<'a, B: Bucket> {
     /// The version that the last round's conflict returned. It saves the next round its read.
     known_version: Option<Version>,
     awaited_write: Option<AwaitedWrite>,
-    /// Whether this round met its owner's record, or waits for an unfinished claim. One of the two claims then
-    /// advances, so the round counts as a conflict only after the deadline.
+    /// Whether this round found a live record of the same owner, or waits for an unfinished claim. Either this claim or
+    /// the other then makes progress, so the round counts against [`ROUNDS`] only after the deadline.
     expects_progress: bool,
-    /// Whether a write may be stored although the claim did not accept its reply.
+    /// `InFlight` after a write whose reply took a whole TTL: the record was stored, but the claim granted no lease.
     landing: Landing,
 }
 

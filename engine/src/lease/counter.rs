@@ -81,7 +81,7 @@ impl<B: Bucket> LeasesInner<B> {
         &self,
         class: &Class,
         listed: &mut [ListedRecord],
-        certified: &ReadConsistency,
+        consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<(), Unknown> {
         let incomplete: Vec<&mut ListedRecord> =
@@ -90,7 +90,7 @@ impl<B: Bucket> LeasesInner<B> {
             return Ok(());
         }
         // A stale counter would hide a lease, so the counters are read with the listing's consistency.
-        let seq = match certified {
+        let seq = match consistency {
             ReadConsistency::Leader => self.epochs.standing(by).await.map(|state| state.last_seq),
             ReadConsistency::Quorum(_) => self.epochs.barrier(by).await.map(|barrier| barrier.revision),
         };

@@ -43,7 +43,7 @@ impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn list_crowded(
         &self,
         filter: &Filter,
-        certified: &ReadConsistency,
+        consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<Option<Listing>, Unknown> {
         if !self.is_crowded(filter, by).await? {
@@ -59,7 +59,7 @@ impl<B: Bucket> LeasesInner<B> {
             // It makes the listing of its class unknown.
             Some(Err(_)) => false,
         };
-        unfinished::list(&self.duties, filter, certified, has_ended, by).await
+        unfinished::list(&self.duties, filter, consistency, has_ended, by).await
     }
 
     async fn is_crowded(&self, filter: &Filter, by: Instant) -> Result<bool, Unknown> {

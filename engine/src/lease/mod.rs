@@ -245,13 +245,13 @@ impl<S: Store> Leases<S> {
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn list(&self, class: &Class, certified: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
+    pub async fn list(&self, class: &Class, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
         self.counted(Family::List, async {
             let by = self.inner.env.now() + LIST_WITHIN;
-            let mut views = self.inner.list(class, certified, by).await?;
-            self.inner.fill_epochs(class, &mut views, certified, by).await?;
+            let mut views = self.inner.list(class, consistency, by).await?;
+            self.inner.fill_epochs(class, &mut views, consistency, by).await?;
             if views.iter().any(|listed| listed.found.under.is_some()) {
-                Box::pin(self.inner.follow_presences(&mut views, certified, by)).await?;
+                Box::pin(self.inner.follow_presences(&mut views, consistency, by)).await?;
             }
             Ok(views.into_iter().filter_map(|listed| listed.found.view(listed.resource, listed.expiry)).collect())
         })

@@ -96,10 +96,10 @@ impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn follow_presences(
         &self,
         seats: &mut Vec<ListedRecord>,
-        certified: &ReadConsistency,
+        consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<(), Unknown> {
-        let listed = self.list_all(&Class::node(), certified, by).await?;
+        let listed = self.list_all(&Class::node(), consistency, by).await?;
         let by_node = listed.iter().filter_map(|it| Some((it.resource.name().strip_prefix("node:")?, &it.found)));
         let presences: HashMap<&str, &FoundRecord> = by_node.collect();
         seats.retain_mut(|ListedRecord { found, .. }| {

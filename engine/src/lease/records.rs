@@ -139,17 +139,17 @@ impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn list(
         &self,
         class: &Class,
-        certified: &ReadConsistency,
+        consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<Vec<ListedRecord>, Unknown> {
         let mut crowded = None;
         if !ends_by_age(class.as_str()) {
-            let listed = Box::pin(self.list_crowded(&class.filter(), certified, by)).await;
+            let listed = Box::pin(self.list_crowded(&class.filter(), consistency, by)).await;
             crowded = listed.map_err(|unknown| unknown.during("list", class.as_str()))?;
         }
         let mut listed = match crowded {
             Some(listing) => self.evaluate_records(class, listing.entries, listing.clock).await?,
-            None => self.list_all(class, certified, by).await?,
+            None => self.list_all(class, consistency, by).await?,
         };
         listed.retain(|listed| listed.found.live);
         Ok(listed)
@@ -159,15 +159,15 @@ impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn list_all(
         &self,
         class: &Class,
-        certified: &ReadConsistency,
+        consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<Vec<ListedRecord>, Unknown> {
         let asked = SendTime::now(&self.env);
-        let listing = self.bucket_of(class.as_str()).list(&class.filter(), certified, by).await;
+        let listing = self.bucket_of(class.as_str()).list(&class.filter(), consistency, by).await;
         let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
         // A listing by a quorum begins at its barrier, before `asked`. Its clock is therefore no reading of this
         // moment.
-        if *certified == ReadConsistency::Leader {
+        if *consistency == ReadConsistency::Leader {
             self.clock.read(listing.clock, asked);
             if ends_by_age(class.as_str()) {
                 let written = listing.entries.iter().map(|(_, version)| version.written).max();

@@ -4,7 +4,7 @@
 //! releasing it is not enough: a write in doubt can be stored after the read.
 //!
 //! So the rollback writes a release that expects the same revision as the write in doubt, and only one of the two can
-//! be stored. If the write in doubt wins, its record has this claim's id, and is released next.
+//! be stored. If the broker stores the write in doubt, the record has this claim's id, and the rollback releases it next.
 //!
 //! Uses [`leftovers`](super::leftovers) when the store stays away. Proof: "A failed claim" in
 //! `docs/internals/leases.md`. Tests: `tests/src/cases/lease_faults.rs`.
@@ -38,7 +38,7 @@ pub(super) struct RollbackGuard<'a, B: Bucket> {
     terms: &'a LeaseRequest,
     /// The claim's next record.
     pub(super) record: LeaseRecord,
-    /// What the claim's write in doubt replaces. `None` while there is nothing to roll back.
+    /// The version that the claim's next or unanswered write replaces. `None` while there is nothing to roll back.
     armed: Option<Predecessor>,
 }
 
@@ -117,7 +117,7 @@ impl<B: Bucket> Drop for RollbackGuard<'_, B> {
     }
 }
 
-/// Tries until the record is settled. At `until` it leaves the rest to the leftovers.
+/// Tries until the record is settled. At `until`, it hands the claim to [`leftovers`](super::leftovers) for a later release.
 async fn roll_back<B: Bucket>(
     inner: &Arc<LeasesInner<B>>,
     resource: &Resource,

@@ -421,7 +421,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
             if self.notes().revision(key) == 0 && !election::needs_quorum() {
                 match self.revision(key, by).await {
                     Ok(0) => return Ok(None),
-                    Err(unknown) if !election::goes_on(self.env(), &unknown) => return Err(unknown),
+                    Err(unknown) if !election::should_retry(self.env(), &unknown) => return Err(unknown),
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -465,10 +465,10 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     fn list(
         &self,
         filter: &Filter,
-        certified: &ReadConsistency,
+        consistency: &ReadConsistency,
         by: Instant,
     ) -> impl Future<Output = Result<Listing, Unknown>> + Send {
-        listing::list(self, filter, certified, by)
+        listing::list(self, filter, consistency, by)
     }
 
     /// The versions under `keys`, which `filter` selects, at an instant after the stream's sequence `seq`. Removal markers are

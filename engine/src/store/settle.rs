@@ -3,9 +3,12 @@
 //! A deposed leader can refuse a write that the new leader stores. A writer that took the refusal for a conflict would apply its
 //! change twice. One read afterwards does not settle the write either, because the write can arrive after the read.
 //!
-//! So every copy of the write carries the same attempt id, and each version of a record names the attempts before it. After a
-//! refusal, the writer reads the record until it finds its own attempt, or another write in its place. While the old revision
-//! remains, it sends the write again. All copies expect that revision, so at most one is stored.
+//! So after a refusal, the writer reads the record until it finds its own write, or another write in its place. It recognises
+//! its write by an attempt id or by the content: see [`RecognisedBy`]. While the old revision remains, it sends the write again.
+//! All copies expect that revision, so at most one is stored.
+//!
+//! After a lost reply, the writer does the same only if it sets `resends_lost` or waits for an election. Otherwise the write is
+//! unknown at once.
 //!
 //! Uses [`coordproto::attempt`]. See "Writes in doubt" in `docs/internals/architecture.md`. Tests: in this file.
 
@@ -27,7 +30,7 @@ const LOST_REPLIES_MAX: u32 = 16;
 /// How long a write that [resends lost copies](ConditionalWrite::resends_lost) waits for each reply.
 const RESEND_AFTER: Duration = Duration::from_millis(500);
 
-/// The same for a write that only waits for a new leader. A busy leader replies in this time, and so gets no second copy.
+/// How long any other write waits for each reply within [`election::wait`]. A busy leader replies in time, and gets no copy.
 const ELECTION_RESEND_AFTER: Duration = Duration::from_secs(5);
 
 /// How often a read asks the leader again for a record that only other replicas have.
@@ -129,7 +132,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
             } else {
                 by
             };
-            let may_continue = |unknown: &Unknown| resends_lost || election::goes_on(env, unknown);
+            let may_continue = |unknown: &Unknown| resends_lost || election::should_retry(env, unknown);
             match bucket.send(key, self.write.clone(), Some(condition), reply_by).await {
                 Ok(Sent::Stored(revision)) => {
                     bucket.notes().saw(key, revision, env.now());
@@ -201,7 +204,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                     {
                         return Ok(WriteOutcome::Conflict { found, compared });
                     }
-                    // This version came from a replica, whose reply does not name the writer. The next leader's will.
+                    // This version came from a replica, whose reply does not name the writer. Read again until a leader replies.
                     Fate::Unclear
                         if found.as_ref().is_some_and(|last| !names_writer_of(last, last.version.revision)) => {}
                     Fate::Unclear => return Err(unknown(doubt, Cause::Refused).into()),
@@ -317,7 +320,7 @@ pub(super) async fn read_newest<B: Bucket>(
         if last.is_err() && went_back {
             continue;
         }
-        if last.as_ref().is_err_and(|unknown| election::goes_on(env, unknown) && env.now() < by) {
+        if last.as_ref().is_err_and(|unknown| election::should_retry(env, unknown) && env.now() < by) {
             back_off(env, waits, 0).await;
             continue;
         }

@@ -289,11 +289,11 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
         tell!("crewlet: the document removes {percent} % of the seats: {removed}. `--allow-removal` activates it");
         Err(Exit::Refused)
     };
-    // The other options need an answer from the fleet.
-    let can_wait = !args.wait.wait && args.confirm_within.is_none() && args.expected.if_revision.is_none();
+    // Whether the document can be stored for a stopped node. --wait, --confirm-within and --if-revision need a running one.
+    let can_store_offline = !args.wait.wait && args.confirm_within.is_none() && args.expected.if_revision.is_none();
     if verb == Verb::Import && args.stopped.is_named() {
         match args.stopped.find().await? {
-            Found::Stopped(node) if can_wait => {
+            Found::Stopped(node) if can_store_offline => {
                 return args.stopped.import(*node, output, &document, (&summary, args.allow_removal), allowed).await;
             }
             Found::Stopped(node) => {
@@ -307,7 +307,7 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
                 return Err(Exit::Unknown);
             }
         }
-    } else if can_wait && client.is_stopped_here().await {
+    } else if can_store_offline && client.is_stopped_here().await {
         return args
             .stopped
             .import(

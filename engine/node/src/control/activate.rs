@@ -1,7 +1,7 @@
 //! Activates a document: stores it as a revision, and then moves the fleet's pointer to that revision.
 //!
 //! Two operators can activate at the same time. If both wrote to one key, a node could read one's pointer with the
-//! other's body. So each revision has a key of its own, and one compare-and-set of the pointer decides which is active.
+//! other's body. So each attempt stores its body under a key of its own, and a compare-and-set of the pointer picks one.
 //!
 //! The node adds the revision to its history before the pointer moves, and marks it as active only afterwards. A
 //! revision that loses the conflict therefore stays in the history.

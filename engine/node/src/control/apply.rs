@@ -35,7 +35,7 @@ use crate::support::race::unless;
 /// The error of an attempt that an earlier process began and never ended.
 const CRASHED: &str = "the process ended during the apply";
 
-/// How long the event of an apply waits for the parts after the epoch. The next apply waits as long.
+/// How long an apply waits for the stages after [`Stage::Epoch`] before it records its event. This delays the next poll too.
 const LATE_STAGES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A revision to build.
@@ -87,7 +87,7 @@ impl SharedControl {
     pub(super) async fn attempt_apply(&self, target: &Target) {
         let epoch = target.epoch;
         let local = &self.deps.local;
-        // If the database fails, a crash goes uncounted. That is no reason to serve an old company.
+        // If the database fails, the node applies the revision anyway. It then cannot count a crash during this attempt.
         let crashed = local.begin_attempt(epoch).await.unwrap_or_else(|error| {
             tracing::warn!(%error, epoch, "apply_attempt_not_recorded");
             0
@@ -312,7 +312,7 @@ impl SharedControl {
 
     /// Runs the stages after [`Stage::Epoch`] for each company, and retries those that failed.
     ///
-    /// It is a loop of its own, so that a slow part delays neither the posture nor the next apply.
+    /// It is a loop of its own, so that a slow part never delays the posture, and the next apply by one second at most.
     pub(super) async fn parts_loop(&self) {
         let mut companies = self.deps.runtime.watch();
         loop {

@@ -42,8 +42,8 @@ impl SharedControl {
         let timing = self.options.timing;
         let by = env.now() + timing.read_within();
         let lag = self.preview_posture().evidence;
-        // The reports are read before the pointer.
-        // A report about an epoch that this node has not seen yet would not count.
+        // Read the reports first, so that the pointer is at least as new as they are.
+        // The posture ignores a report about any other epoch than the pointer's.
         if self.is_behind() && (!lag.failures.is_empty() || lag.late >= timing.grace()) {
             let fleet = env.within(by, async { on!(plane, store => store.status().fleet().await) }).await;
             self.track(match fleet {

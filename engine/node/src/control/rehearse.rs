@@ -33,20 +33,20 @@ const UNCHECKED_VERSION_MAX: u32 = 2;
 /// How long the nodes have to answer about a small document.
 const REPLY_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// The nodes get one more second for each such amount of JSON.
+/// The nodes get one more second to answer for each 256 KiB of JSON.
 const BUILD_BYTES_PER_SECOND: usize = 256 << 10;
 
 /// Each reply restarts the timeout, because many nodes may build on one host at once. This limits the total extension.
 const EXTENSION_MAX: Duration = Duration::from_secs(10);
 
-/// The round trips that the timeout allows for: the question, a listing of the secrets, and the reply.
+/// The round trips that the timeout allows in total for the question, the listing of the secrets, and the reply.
 const ROUND_TRIPS: u32 = 6;
 
 /// How many faults an answer names. An answer above the broker's limit would be lost.
 const FAULTS_MAX: usize = 100;
 
 impl Verdict {
-    /// Whether the node can apply the revision.
+    /// Whether the node found no new fault. A fault that it has already can still fail the apply.
     pub fn builds(&self) -> bool {
         *self == Verdict::Builds
     }
@@ -62,13 +62,13 @@ pub struct Rehearsal {
 /// What the answers mean together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Every node can apply the revision.
+    /// Every node answered, and found no new fault.
     Passed,
     /// Some nodes cannot apply it.
     RefusedBySome,
     /// No node can apply it.
     RefusedByAll,
-    /// No node refuses it, and some did not answer.
+    /// No node refuses it, and some did not answer or could not decide.
     Unknown,
 }
 

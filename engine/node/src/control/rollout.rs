@@ -78,7 +78,7 @@ impl SharedControl {
                 }
             }
             for row in reports.nodes {
-                // The report of a node that has left stays for a minute.
+                // Skip the reports of nodes that have left. The store keeps them for a minute.
                 if let Some(node) = live.get_mut(&row.node) {
                     node.add_report(row.report);
                 }

@@ -1,8 +1,8 @@
 //! The stages of an apply, in their order, and the trait through which a part of the node joins one.
 //!
 //! Before [`Stage::Epoch`], a part only checks and builds, so its failure refuses the revision and changes nothing.
-//! After that stage, a part takes over the new company, and the next apply does not wait for it. If it fails there, the
-//! node logs the failure and asks the part again.
+//! After that stage, a part takes over the new company, and the apply waits for it for one second at most. If it fails
+//! there, the node logs the failure and asks the part again.
 //!
 //! Uses [`crate::runtime`]. Tests: `control/tests/apply.rs`.
 

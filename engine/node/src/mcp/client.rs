@@ -152,7 +152,7 @@ async fn list(peer: &Peer<RoleClient>) -> Result<Arc<[Tool]>, String> {
         let page = peer.list_tools(Some(params)).await.map_err(|error| not_listed(&error))?;
         let text = serde_json::to_vec(&page.tools).expect("it was read from JSON");
         bytes += text.len();
-        values = values + json::values(&text);
+        values += json::values(&text);
         if bytes > BYTES_MAX || values > VALUES_MAX {
             return Err(format!(
                 "its list of tools {}",

@@ -84,8 +84,10 @@ impl SeatWorker {
         unless(self.show_ending(seat), self.serve(seat)).await;
 
         let is_in_company = self.runtime.current().is_some_and(|applied| applied.company.roles.contains_key(handle));
+        // The flag is set before the status changes, so it is read after the status.
+        let status = *self.host_status.borrow();
         let cannot_read = self.cannot_read.load(Ordering::Relaxed);
-        let why = why_given_up(&seat.state(), *self.host_status.borrow(), is_in_company, cannot_read);
+        let why = why_given_up(&seat.state(), status, is_in_company, cannot_read);
         self.changes.note(Kind::SeatsGivenUp, [handle], why);
     }
 

@@ -32,7 +32,7 @@ impl Size {
             } else {
                 let text = serde_json::to_vec(entry).expect("it has a JSON form");
                 self.bytes += text.len();
-                self.values = self.values + json::values(&text);
+                self.values += json::values(&text);
             }
         }
         self.entries = entries.len();

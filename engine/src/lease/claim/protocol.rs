@@ -50,7 +50,7 @@ pub(super) fn choose_protocol(facts: ClaimFacts<'_>) -> ClaimProtocol {
     match facts.protocol_check {
         // The first round asks the gate together with its other reads, so it assumes the usual answer.
         None | Some(ProtocolCheck::TwoWrites) => ClaimProtocol::TwoWrites,
-        // Behind a closed gate the round only reads, to name a holder in its refusal.
+        // If the gate is closed, `admit` refuses a new tenure. The round still reads the record, to name its holder.
         Some(ProtocolCheck::ThreeWrites | ProtocolCheck::Closed(_)) => ClaimProtocol::ThreeWrites,
     }
 }

@@ -4,10 +4,10 @@
 //! from readers, because they find it in the record.
 //!
 //! So the bump also stores which claim got the token, and readers look there until the first renewal copies it into the
-//! record. The bump expects a revision from before the win, so it cannot overwrite that note of a later tenure.
+//! record. The bump expects the counter's revision from before the win, so a late bump cannot overwrite a later claim's entry.
 //!
 //! The claim falls back to [three writes](super::three_writes) if the gate finds a build that reads only the record, if
-//! another claim has bumped first, or if the bump was slow.
+//! the counter is not the expected one, if a restore has raised the lowest valid token, or if the bump ends after half the TTL.
 //!
 //! Uses [`guess`](crate::lease::guess) to skip reads. Proof: "A seat in two writes" in `docs/internals/leases.md`.
 //! Tests: `tests/src/cases/lease_two_writes.rs`.
@@ -53,8 +53,8 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
 
     /// Accepts a prefetched record if it is free, and the gate allows two writes.
     ///
-    /// The record may be stale. The win would then conflict, but no write would expose a wrong refusal. So a record
-    /// that looks held is read again.
+    /// The record may be stale. If it wrongly looks free, the win conflicts. If it wrongly looks held, nothing would
+    /// correct the refusal, so the claim reads such a record again.
     async fn accept_prefetched(&self, version: Version) -> Result<Option<FoundRecord>, Error> {
         let inner = self.inner;
         let written = version.written;
@@ -79,7 +79,8 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         let mut early_check = None;
         if may_guess {
             if inner.guesses.is_first_guess_pending() {
-                // Waiting for the gate gives the first claim of a burst the time to find the guess for all others.
+                // Check the gate before guessing. Meanwhile the first claim of a burst learns whether records and counters
+                // exist, and the other claims can use that as their guess.
                 early_check = Some(inner.check_protocol().await?);
             }
             self.guess = inner.guesses.next();
@@ -146,8 +147,8 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         let epoch = inner.next_epoch(resource, old_epoch, predecessor.epoch).map_err(unreadable)?;
         counter.epoch = epoch;
         counter.preferred = terms.preferred.clone().or(counter.preferred);
-        // The gate needs this build's protocol on record before a commit. No commit follows, so it must precede the
-        // win.
+        // Other nodes must be able to see this build's protocol before it holds a seat. A claim in three writes declares it
+        // before the commit. This claim usually has no commit, so it declares it before the win.
         inner.declare_protocol().await?;
 
         // The win. The lease's deadline counts from here, however late the bump is.

@@ -24,7 +24,7 @@ pub(super) const BATCH_KEYS: usize = 1000;
 /// The most concurrent batches of one listing.
 const CONCURRENT_BATCHES_MAX: usize = 4;
 
-/// After a slower reply, a listing sends fewer batches at once. On busy brokers, renewals queue behind their records.
+/// After a reply that takes longer, a listing sends fewer batches at once. On busy brokers, large replies delay renewals.
 pub(super) const SLOW_BATCH_TIME: Duration = Duration::from_millis(50);
 
 /// What a replica's reply must show to count as fresh.

@@ -91,7 +91,7 @@ pub(super) async fn list_by_quorum<B: Bucket>(
     Ok(Listing { entries: live(entries, filter), clock: index.clock, last_seq: barrier.revision })
 }
 
-/// Reads the values from a scan. If its consumer is late or lost, batches take over: they need none, and prove as much.
+/// Reads the values from a scan. If the scan's consumer is late or lost, it reads batches, which need no consumer.
 async fn scan_values<B: Bucket>(
     request: &ListRequest<'_, B>,
     shared_index: &watch::Sender<Option<Arc<Index>>>,

@@ -98,7 +98,7 @@ pub(super) async fn list<B: Bucket>(
     within_deadline(bucket, filter, by, listing).await
 }
 
-/// As [`run_until`], with a moment more for the last request to return the cause of its failure.
+/// As [`run_until`], but [`DEADLINE_GRACE`] later, so that the last request can return its own error instead of a timeout.
 fn within_deadline<B: Bucket, T>(
     bucket: &B,
     filter: &Filter,

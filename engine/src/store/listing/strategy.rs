@@ -72,7 +72,7 @@ pub(super) async fn run<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listi
             },
             Strategy::FullScan => match full_scan::list(request).await {
                 Some(listing) => return Ok(listing),
-                None => allowed.full_scan = false,
+                None => allowed = Shortcuts { mirror: false, full_scan: false },
             },
             Strategy::PacedIndex => return paced::list_by_index(request).await,
             Strategy::IndexByQuorum(barrier) => return by_index::list_by_quorum(request, barrier).await,

@@ -125,17 +125,17 @@ mod tests {
     use crate::store::scripted::Scripted;
     use crate::store::{Expect, Write};
 
-    async fn count(b: &Scripted, certified: &ReadConsistency) -> Result<usize, Unknown> {
-        let listed = list(&b.faulty, &Filter::every(), certified, |_, _| false, b.raw.deadline()).await;
+    async fn count(b: &Scripted, consistency: &ReadConsistency) -> Result<usize, Unknown> {
+        let listed = list(&b.faulty, &Filter::every(), consistency, |_, _| false, b.raw.deadline()).await;
         listed.map(|listing| listing.unwrap().entries.len())
     }
 
     #[tokio::test(start_paused = true)]
     async fn waiting_listings_share_the_next_reading_but_not_the_one_under_way() {
         let b = Scripted::new().await;
-        let certified = ReadConsistency::Quorum(b.raw.barrier(b.raw.deadline()).await.unwrap());
+        let consistency = ReadConsistency::Quorum(b.raw.barrier(b.raw.deadline()).await.unwrap());
         b.befalls(Verb::Put, [Fault::Delay(Duration::from_millis(30))]);
-        futures_util::future::try_join_all((0..20).map(|_| count(&b, &certified))).await.unwrap();
+        futures_util::future::try_join_all((0..20).map(|_| count(&b, &consistency))).await.unwrap();
         assert_eq!(b.calls.lock().iter().filter(|verb| **verb == Verb::Put).count(), 2);
     }
 

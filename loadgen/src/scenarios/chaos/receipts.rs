@@ -126,7 +126,7 @@ impl Receipts {
             for (scope, charge) in self.charges.iter().flat_map(|charge| [(None, charge), (Some(charge.seat), charge)])
             {
                 let (least, most) = right.entry(scope).or_default();
-                *least = *least + u64::from(charge.is_confirmed);
+                *least += u64::from(charge.is_confirmed);
                 *most += 1;
             }
             for (scope, (least, most)) in right {

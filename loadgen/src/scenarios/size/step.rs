@@ -377,7 +377,7 @@ pub(super) mod tests {
         let why = ["97 of 6,050 answers were unknown", "59 leases ended"];
         assert_eq!(unanswered(&measurements), why);
         for op in measurements.ops.values_mut() {
-            op.arrivals.scheduled = op.arrivals.scheduled * 2;
+            op.arrivals.scheduled *= 2;
             op.arrivals.refused = 0;
         }
         assert!(unanswered(&measurements)[0].ends_with(" operations were not answered"));

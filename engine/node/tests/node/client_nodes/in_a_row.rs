@@ -43,7 +43,7 @@ impl Operator {
         let (seen, clock) = (first_seen.clone(), env.clone());
         let provider = Provider::start(move |request| {
             for line in request.last().lines() {
-                seen.lock().entry(line.to_owned()).or_insert(clock.now());
+                seen.lock().entry(line.to_owned()).or_insert_with(|| clock.now());
             }
             Reply::Says("yes".into())
         });
@@ -152,7 +152,7 @@ impl Operator {
         let mut longest = Duration::ZERO;
         let sent = tokio::join!(stop, send).1;
         for (text, at) in &sent {
-            let seen = async || self.first_seen.lock().get(text).copied().ok_or(format!("{text} has no turn"));
+            let seen = async || self.first_seen.lock().get(text).copied().ok_or_else(|| format!("{text} has no turn"));
             longest = longest.max(self.member().eventually(seen).await.since(*at));
         }
         println!("{} stopped: {} messages waited {longest:?} at most", node.home.display(), sent.len());

@@ -6,12 +6,14 @@
 mod duration;
 mod filter;
 mod json;
+mod json_values;
 mod number;
 mod text;
 
 pub use duration::{capped_duration, duration};
 pub use filter::{LogFilter, log_filter};
 pub use json::json_text;
+pub use json_values::{JSON_VALUES_MAX, has_too_many_json_values, json_values};
 pub use number::{bytes, count, size};
 pub use text::{Unreadable, secret, text, trimmed, trimmed_if_one_line, value};
 

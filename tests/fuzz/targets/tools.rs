@@ -3,17 +3,11 @@
 #![no_main]
 #![allow(dead_code)]
 
-#[path = "../../../engine/node/src/support"]
-mod support {
-    pub(crate) mod json;
-}
+#[path = "../../../engine/node/mcp/src/message/tests/any_message.rs"]
+mod any_message;
+#[path = "../../../engine/node/mcp/src/events.rs"]
+mod events;
+#[path = "../../../engine/node/mcp/src/message.rs"]
+mod message;
 
-#[path = "../../../engine/node/src/mcp"]
-mod mcp {
-    #[path = "message/tests/any_message.rs"]
-    pub(crate) mod any_message;
-    mod events;
-    mod message;
-}
-
-libfuzzer_sys::fuzz_target!(|bytes: &[u8]| mcp::any_message::check(bytes));
+libfuzzer_sys::fuzz_target!(|bytes: &[u8]| any_message::check(bytes));

@@ -30,8 +30,11 @@ const ALLOWED: [(&str, &str); 17] = [
 
 #[test]
 fn input_passes_the_one_reader() {
-    let is_program =
-        |path: &str| ["engine/src/", "engine/node/src/", "loadgen/src/"].iter().any(|top| path.starts_with(top));
+    let is_program = |path: &str| {
+        ["engine/src/", "engine/node/src/", "engine/node/mcp/src/", "loadgen/src/"]
+            .iter()
+            .any(|top| path.starts_with(top))
+    };
     let is_test = |path: &str| path.ends_with("/tests.rs") || path.contains("/tests/");
     let mut readers = Vec::new();
     for file in tree::files(&[".rs"]).into_iter().filter(|file| is_program(&file.path) && !is_test(&file.path)) {

@@ -135,7 +135,7 @@ fn check_layers(package: &str, layers: &[&[&str]]) {
 
 #[test]
 fn module_imports_are_not_circular() {
-    for package in ["coordproto", "engine", "engine/node", "loadgen", "loadgen/testbed", "benches"] {
+    for package in ["coordproto", "engine", "engine/node", "engine/node/mcp", "loadgen", "loadgen/testbed", "benches"] {
         let mut imports = imports(package, if package == "loadgen" { 2 } else { 1 });
         // The one known circle: a provider's failure reads its wait as a cooldown does.
         imports.retain(|(_, to), path| (&**path, &**to) != ("coordproto/src/chat/failure.rs", "record"));

@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use engine::env::Env;
 use engine::tasks;
+use mcp_client::{Client, Pipes};
 use rustix::process::{Signal, test_kill_process_group};
 use tokio::net::unix::pipe;
 
-use super::client::{self, Changes, Client};
-use super::lines::Lines;
 use super::output;
 use super::spec::Spec;
 use crate::support::group::Group;
@@ -29,7 +28,7 @@ pub(super) async fn run(
     spec: &Arc<Spec>,
     moved: impl Future<Output = ()>,
     killed: impl Future<Output = ()>,
-    publish: impl Fn(Client),
+    publish: &(dyn Fn(Client) + Sync),
 ) -> Option<String> {
     let mut command = spec.command();
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -47,15 +46,16 @@ pub(super) async fn run(
     let pipes = move || {
         let copies = || {
             let output = pipe::Receiver::from_owned_fd(output.as_fd().try_clone_to_owned()?)?;
-            io::Result::Ok((Lines::new(output), pipe::Sender::from_owned_fd(input.as_fd().try_clone_to_owned()?)?))
+            let input = pipe::Sender::from_owned_fd(input.as_fd().try_clone_to_owned()?)?;
+            io::Result::Ok(Pipes { output, input })
         };
         copies().map_err(|error| format!("it cannot be started: {error}"))
     };
     let served = async {
-        match client::connect(env, spec, Changes::default(), pipes).await {
-            Ok((service, client)) => tokio::select! {
-                why = Box::pin(client.follow(env, server, publish)) => why,
-                _closed = service.waiting() => "it closed its output".to_owned(),
+        match mcp_client::connect_over_pipes(env, spec.redactor(), Box::new(pipes)).await {
+            Ok((connection, client)) => tokio::select! {
+                why = client.follow(env, server, publish) => why,
+                () = connection.closed() => "it closed its output".to_owned(),
             },
             Err(why) => why,
         }

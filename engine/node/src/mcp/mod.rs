@@ -2,19 +2,13 @@
 //!
 //! After an apply, a server restarts only if its command, arguments, environment, URL or headers moved. They are compared in
 //! memory after their references were resolved, so a rotated secret restarts exactly the servers that use it. A server that
-//! fails is a row, and is started again. Uses `crate::support::group`. Tests: `engine/node/tests/node/run/mcp.rs`, and in each file.
+//! fails is a row, and is started again. Uses the crate `mcp_client` for each connection.
+//! Tests: `engine/node/tests/node/run/mcp.rs`, and in each file.
 
 mod call;
 mod child;
-mod client;
-mod content;
-mod events;
-mod http;
-mod lines;
-mod message;
 mod output;
 mod own;
-mod readable;
 mod remote;
 mod server;
 mod spec;
@@ -28,11 +22,12 @@ use engine::env::Env;
 use engine::tasks::{self, Task};
 use futures_util::future::join_all;
 use jiff::Timestamp;
+pub(crate) use mcp_client::{Called, Meta};
 use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::watch;
 
-pub(crate) use self::call::{Called, Meta, Target};
+pub(crate) use self::call::Target;
 use self::spec::Spec;
 use self::tools::Clients;
 pub(crate) use self::tools::{Missing, Serving};

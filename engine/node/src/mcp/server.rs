@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use engine::backoff::Backoff;
 use engine::env::Env;
+use mcp_client::Client;
 use tokio::sync::watch;
 
-use super::client::Client;
 use super::spec::Spec;
-use super::tools::Clients;
+use super::tools::{Clients, StartedClient};
 use super::{Row, Rows, State, child, remote};
 
 /// The longest wait before the first new start.
@@ -34,12 +34,13 @@ impl Report {
     }
 
     /// Shows the server as running, with this connection and its tools.
-    fn publish(&self, client: Client) {
+    fn publish(&self, spec: Arc<Spec>, client: Client) {
         if !self.clients.borrow().contains_key(&self.server) {
             tracing::info!(server = self.server, "mcp_server_running");
         }
-        self.show(State::Running, None, client.tools.len());
-        self.clients.send_modify(|clients| drop(clients.insert(self.server.clone(), client)));
+        self.show(State::Running, None, client.tools().len());
+        let started = StartedClient { spec, client };
+        self.clients.send_modify(|clients| drop(clients.insert(self.server.clone(), started)));
     }
 
     fn show(&self, state: State, error: Option<String>, tools: usize) {
@@ -83,7 +84,7 @@ pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<S
         let moved = async {
             let _other = wanted.wait_for(|wanted| wanted.as_ref() != Some(&spec)).await;
         };
-        let publish = |client| report.publish(client);
+        let publish = |client| report.publish(spec.clone(), client);
         let mut killed = report.killed.clone();
         let killed = async {
             // A server that is not killed ends in its own time.
@@ -92,8 +93,8 @@ pub(super) async fn run(report: Report, mut wanted: watch::Receiver<Option<Arc<S
             }
         };
         let ended = match spec.endpoint() {
-            Some(endpoint) => Box::pin(remote::run(env, server, (&spec, endpoint), moved, killed, publish)).await,
-            None => Box::pin(child::run(env, server, &spec, moved, killed, publish)).await,
+            Some(endpoint) => Box::pin(remote::run(env, server, &spec, endpoint, moved, killed, &publish)).await,
+            None => Box::pin(child::run(env, server, &spec, moved, killed, &publish)).await,
         };
         let Some(error) = ended else {
             failures = 0;

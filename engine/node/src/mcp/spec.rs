@@ -3,8 +3,10 @@
 //! It stays in memory, and has neither a digest nor a printed form. Tests: in this file.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use coordproto::company::{McpServer, Template, Unset};
+use mcp_client::{Endpoint, Redactor};
 use tokio::process::Command;
 use zeroize::Zeroizing;
 
@@ -25,13 +27,6 @@ pub(super) struct Spec {
     endpoint: Option<Endpoint>,
     /// What its output must not show.
     pub(super) secrets: Secrets,
-}
-
-/// Where a server speaks Streamable HTTP.
-#[derive(PartialEq, Eq)]
-pub(super) struct Endpoint {
-    pub(super) url: Text,
-    pub(super) headers: BTreeMap<String, Text>,
 }
 
 impl Spec {
@@ -65,6 +60,12 @@ impl Spec {
         self.endpoint.as_ref()
     }
 
+    /// Hides its secrets in what it sends.
+    pub(super) fn redactor(self: &Arc<Spec>) -> Redactor {
+        let spec = self.clone();
+        Arc::new(move |text, limit| spec.secrets.redact(text, limit))
+    }
+
     /// The command that starts it.
     pub(super) fn command(&self) -> Command {
         let mut command = Command::new(&*self.program);
@@ -86,7 +87,7 @@ pub(super) mod tests {
         let company = json!({"name": "a", "mcp_servers": {"s": server}});
         let company = coordproto::company::Company::adopt(&company).unwrap();
         let secrets = [("KEY".to_owned(), Ok(Zeroizing::new(key.to_owned())))];
-        let values = Values::new(secrets.into(), std::sync::Arc::new(|_| None));
+        let values = Values::new(secrets.into(), Arc::new(|_| None));
         Spec::resolve(&company.mcp_servers["s"], &values).unwrap_or_else(|unset| panic!("{unset}"))
     }
 

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use coordproto::record::status::cut;
 use jiff::Timestamp;
-use rmcp::model::Tool;
+use mcp_client::{Client, LIST_WITHIN, START_WITHIN, Tool};
 use tokio::sync::watch;
 
-use super::client::{Client, LIST_WITHIN, START_WITHIN};
+use super::spec::Spec;
 use super::{Servers, State};
 use crate::runtime::Applied;
 
@@ -20,7 +20,14 @@ const RESTART_WITHIN: Duration = START_WITHIN.saturating_add(Duration::from_secs
 const INSTRUCTIONS_BYTES_MAX: usize = 8 << 10;
 
 /// The connections to the servers that run, by the names of their rows. Every change of a row is a change here too.
-pub(super) type Clients = watch::Sender<BTreeMap<String, Client>>;
+pub(super) type Clients = watch::Sender<BTreeMap<String, StartedClient>>;
+
+/// A connection, and the settings that its server was started with.
+#[derive(Clone)]
+pub(super) struct StartedClient {
+    pub(super) spec: Arc<Spec>,
+    pub(super) client: Client,
+}
 
 /// A server that a seat should have, and that does not run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,10 +67,9 @@ impl Servers {
             let is_shared = applied.company.mcp_servers.get(&server).is_some_and(|server| server.shared);
             let row = if is_shared { server.clone() } else { format!("{seat}/{server}") };
             if let Some(client) = self.listed(&row).await {
-                let instructions = client.peer.peer_info().and_then(|about| {
-                    Some(cut(about.instructions.as_ref()?.trim(), INSTRUCTIONS_BYTES_MAX).into_owned())
-                });
-                all.push(Ok(Serving { server, row, tools: client.tools, instructions }));
+                let instructions = client.instructions();
+                let instructions = instructions.map(|text| cut(text.trim(), INSTRUCTIONS_BYTES_MAX).into_owned());
+                all.push(Ok(Serving { server, row, tools: client.tools(), instructions }));
                 continue;
             }
             let (why, since) = match self.0.rows.borrow().get(&row) {
@@ -83,11 +89,11 @@ impl Servers {
         let mut changes = self.0.clients.subscribe();
         let by = env.now() + RESTART_WITHIN;
         loop {
-            let client = changes.borrow_and_update().get(row).cloned();
+            let started = changes.borrow_and_update().get(row).cloned();
             let wanted = self.0.servers.lock().get(row)?.wanted.borrow().clone()?;
             // A connection with the credentials from before an apply is about to end.
-            if let Some(client) = client.filter(|client| client.spec == wanted) {
-                return (!client.peer.is_transport_closed()).then_some(client);
+            if let Some(StartedClient { client, .. }) = started.filter(|started| started.spec == wanted) {
+                return (!client.is_closed()).then_some(client);
             }
             let has_failed = self.0.rows.borrow().get(row).is_some_and(|row| row.state == State::Failed);
             if has_failed || env.within(by, changes.changed()).await.is_err() {
@@ -103,7 +109,8 @@ impl Servers {
         let is_current = self.started(row).await?.is_current();
         let env = &self.0.env;
         let mut clients = self.0.clients.subscribe();
-        let listed = async { drop(clients.wait_for(|clients| clients.get(row).is_none_or(&is_current)).await) };
+        let is_listed = |started: &StartedClient| is_current(&started.client);
+        let listed = async { drop(clients.wait_for(|clients| clients.get(row).is_none_or(is_listed)).await) };
         // A slow list leaves the turn with the earlier one.
         let _late = env.within(env.now() + LIST_WITHIN, listed).await;
         self.started(row).await

@@ -1,8 +1,7 @@
-//! Helpers that know nothing of a node: diffs, process groups, limits of JSON, outgoing HTTP, races and redaction.
+//! Helpers that know nothing of a node: diffs, process groups, outgoing HTTP, races and redaction.
 
 pub(crate) mod diff;
 pub(crate) mod group;
-pub(crate) mod json;
 pub(crate) mod outbound;
 pub(crate) mod race;
 pub(crate) mod redact;

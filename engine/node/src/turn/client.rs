@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 pub(super) use coordproto::chat::estimate;
 use coordproto::chat::{self, Answer, Failure, LimitNotice, Owner};
+use coordproto::input::{JSON_VALUES_MAX, has_too_many_json_values};
 use coordproto::record::cooldown::{Credential, FLOOR};
 use engine::broadcast::Broadcast;
 use engine::env::Env;
@@ -25,7 +26,7 @@ pub(super) use self::breaker::{Breaker, Gate};
 pub(super) use self::provider::{Key, PROBE_TOKENS_MAX, Provider, credentials};
 use super::cooling::Cooling;
 use crate::plane::ask::{self, Topic};
-use crate::support::{json, outbound};
+use crate::support::outbound;
 
 /// The longest answer that is read.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
@@ -216,7 +217,7 @@ fn excess(body: &[u8]) -> Option<String> {
     if body.len() > ANSWER_BYTES_MAX {
         return Some(format!("{} MiB", ANSWER_BYTES_MAX >> 20));
     }
-    json::has_too_many(body).then(|| format!("{} JSON values", json::VALUES_MAX))
+    has_too_many_json_values(body).then(|| format!("{JSON_VALUES_MAX} JSON values"))
 }
 
 fn describe(status: StatusCode, words: &str) -> String {

@@ -1,10 +1,9 @@
 //! Bounds what one turn adds to its conversation. The node holds all of it, and the store has a record for each call.
 //!
-//! Uses [`crate::support::json`]. Tests: in this file, and `engine/node/tests/node/limits/provider.rs`.
+//! Tests: in this file, and `engine/node/tests/node/limits/provider.rs`.
 
+use coordproto::input::{JSON_VALUES_MAX, json_values};
 use coordproto::record::journal::Entry;
-
-use crate::support::json::{self, VALUES_MAX};
 
 /// The most tool calls in a turn. Their records count towards the limit of the fleet's inbox.
 const CALLS_MAX: usize = 10_000;
@@ -32,7 +31,7 @@ impl Size {
             } else {
                 let text = serde_json::to_vec(entry).expect("it has a JSON form");
                 self.bytes += text.len();
-                self.values += json::values(&text);
+                self.values += json_values(&text);
             }
         }
         self.entries = entries.len();
@@ -40,8 +39,8 @@ impl Size {
             format!("{CALLS_MAX} tool calls")
         } else if self.bytes >= BYTES_MAX {
             format!("{} MiB of answers and results", BYTES_MAX >> 20)
-        } else if self.values >= VALUES_MAX {
-            format!("{VALUES_MAX} JSON values in its answers")
+        } else if self.values >= JSON_VALUES_MAX {
+            format!("{JSON_VALUES_MAX} JSON values in its answers")
         } else {
             return Ok(());
         };
@@ -62,7 +61,7 @@ mod tests {
     fn turn_may_call_until_it_reaches_a_limit() {
         let called = |bytes| Entry::Called { result: CallResult::Ok, text: "x".repeat(bytes) };
         let mut round = Round::new(Timestamp::UNIX_EPOCH, "p", Answer::default(), false, Vec::new());
-        round.answer.returned.insert("reasoning".to_owned(), vec![0; VALUES_MAX / 10].into());
+        round.answer.returned.insert("reasoning".to_owned(), vec![0; JSON_VALUES_MAX / 10].into());
         for (entry, most, limit) in [
             (called(1), CALLS_MAX, "10000 tool calls"),
             (called(64 << 10), 512, "32 MiB"),

@@ -1,6 +1,6 @@
-//! Reads the reply of an MCP server over HTTP, within the limits of [`crate::mcp::message`].
+//! Reads the reply of an MCP server over HTTP, within the limits of [`crate::message`].
 //!
-//! Tests: `turn/tests/tools/http.rs`, and `engine/node/tests/node/limits/tools.rs`.
+//! Tests: `engine/node/src/turn/tests/tools/http.rs`, and `engine/node/tests/node/limits/tools.rs`.
 
 use coordproto::input::json_text;
 use futures_util::{StreamExt, stream};
@@ -12,9 +12,9 @@ use rmcp::transport::common::http_header::{EVENT_STREAM_MIME_TYPE, HEADER_SESSIO
 use rmcp::transport::streamable_http_client::{SseError, StreamableHttpPostResponse as Posted};
 
 use super::{Fault, Http};
-use crate::mcp::events::Events;
-use crate::mcp::message::Message;
-use crate::mcp::readable::readable;
+use crate::events::Events;
+use crate::message::Message;
+use crate::readable::readable;
 
 impl Http {
     /// Reads the reply to a POST. `request` is the id of the request that it carried, as JSON.

@@ -2,11 +2,11 @@
 
 use serde_json::Value;
 
-use super::call::RESULT_BYTES_MAX;
-use super::message::BEGINNING;
+use crate::call::RESULT_BYTES_MAX;
+use crate::message::BEGINNING;
 
 /// The texts and links of a result, with a note for each part that a model cannot read as text.
-pub(super) fn text(result: &Value) -> String {
+pub(crate) fn text(result: &Value) -> String {
     let parts = match &result["content"] {
         Value::Array(parts) => &parts[..],
         Value::String(text) => return text.clone(),

@@ -1,16 +1,16 @@
 //! The last step before rmcp reads a message. It drops what it cannot parse, and the call would wait for its timeout.
 //!
-//! Uses [`super::message`]. Tests: `turn/tests/tools/texts.rs`.
+//! Uses [`crate::message`]. Tests: `engine/node/src/turn/tests/tools/texts.rs`.
 
 use std::borrow::Cow;
 
 use coordproto::input::json_text;
 use rmcp::model::ServerJsonRpcMessage;
 
-use super::message::{Excess, Message};
+use crate::message::{Excess, Message};
 
 /// A message with whole characters. An error takes the place of an answer that still cannot be read.
-pub(super) fn readable(kept: &[u8]) -> Cow<'_, str> {
+pub(crate) fn readable(kept: &[u8]) -> Cow<'_, str> {
     let text = json_text(kept);
     if serde_json::from_str::<ServerJsonRpcMessage>(text.trim_start_matches('\u{feff}')).is_ok() {
         return text;

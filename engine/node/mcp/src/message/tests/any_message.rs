@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use crate::mcp::events::Events;
-use crate::mcp::message::Message;
+use crate::events::Events;
+use crate::message::Message;
 
 /// The first of these marks stands for a text that ends just before the cut of `structuredContent`, or of `content`.
 const FILLERS: [(&[u8], usize); 2] = [(b"<s>", (96 << 10) - 16), (b"<c>", (512 << 10) - 4)];

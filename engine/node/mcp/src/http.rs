@@ -1,26 +1,27 @@
-//! The HTTP requests to an MCP server, and what their failures say about a call. Tests: `turn/tests/tools/http.rs`.
+//! The HTTP requests to an MCP server, and what their failures say about a call. Tests: `engine/node/src/turn/tests/tools/http.rs`.
 //!
 //! rmcp logs the errors of its transport. So the URL stays here, and no error quotes the server.
 
 mod reply;
 
-use std::collections::HashMap;
-use std::sync::{Arc, LazyLock};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use reqwest::header::{ACCEPT, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
-use reqwest::{RequestBuilder, Response, StatusCode};
+use reqwest::{ClientBuilder, RequestBuilder, Response, StatusCode};
 use rmcp::ServiceError;
 use rmcp::model::{ClientJsonRpcMessage, ClientRequest, ErrorCode, ErrorData, JsonRpcMessage};
 use rmcp::transport::DynamicTransportError;
 use rmcp::transport::common::client_side_sse::BoxedSseResponse;
 use rmcp::transport::common::http_header::{HEADER_LAST_EVENT_ID, HEADER_SESSION_ID};
 use rmcp::transport::streamable_http_client::{StreamableHttpClient, StreamableHttpError, StreamableHttpPostResponse};
+use zeroize::Zeroizing;
 
-use super::client::Changes;
-use super::spec::{Endpoint, Spec};
-use crate::support::outbound;
+use crate::Redactor;
+use crate::client::Changes;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 
@@ -30,13 +31,30 @@ const REJECTS: [ErrorCode; 3] = [ErrorCode::PARSE_ERROR, ErrorCode::INVALID_REQU
 /// The headers that only the transport sets.
 const RESERVED: [&str; 3] = ["accept", "last-event-id", "mcp-session-id"];
 
-/// One for all servers, because it loads the root certificates.
-static CLIENT: LazyLock<Result<reqwest::Client, String>> = LazyLock::new(|| {
-    let client = || outbound::client().redirect(Policy::none()).retry(reqwest::retry::never());
+/// Where a server speaks Streamable HTTP. It holds secrets, and has no printed form.
+#[derive(PartialEq, Eq)]
+pub struct Endpoint {
+    /// The server's URL.
+    pub url: Zeroizing<String>,
+    /// The headers of every request, by name.
+    pub headers: BTreeMap<String, Zeroizing<String>>,
+}
+
+/// How the node sends HTTP requests.
+#[derive(Clone)]
+pub struct HttpSender {
+    /// A client that was built [`with_call_settings`].
+    pub client: reqwest::Client,
+    /// Sends a request of that client. A simulation answers it instead.
+    pub send: fn(RequestBuilder) -> BoxFuture<'static, reqwest::Result<Response>>,
+}
+
+/// Makes a client send each request once and on a new connection, so that a failure shows whether the call may have run.
+pub fn with_call_settings(client: ClientBuilder) -> ClientBuilder {
+    let client = client.redirect(Policy::none()).retry(reqwest::retry::never());
     // A call on an idle connection that has died would have an unknown outcome.
-    let client = || client().pool_max_idle_per_host(0).connect_timeout(CONNECT_WITHIN);
-    outbound::build(client).map_err(|error| format!("HTTPS does not work on this node: {error}"))
-});
+    client.pool_max_idle_per_host(0).connect_timeout(CONNECT_WITHIN)
+}
 
 type Headers = HashMap<HeaderName, HeaderValue>;
 type Failed = StreamableHttpError<Fault>;
@@ -44,15 +62,15 @@ type Failed = StreamableHttpError<Fault>;
 /// Why a request has no answer. It holds no secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{why}")]
-pub(super) struct Fault {
+pub(crate) struct Fault {
     why: String,
     /// False only if the server certainly did not work on the request.
-    pub(super) may_have_run: bool,
+    pub(crate) may_have_run: bool,
 }
 
 impl Fault {
     /// The fault inside an error of rmcp's transport.
-    pub(super) fn of(error: &DynamicTransportError) -> Option<&Fault> {
+    pub(crate) fn of(error: &DynamicTransportError) -> Option<&Fault> {
         match error.error.downcast_ref::<Failed>()? {
             StreamableHttpError::Client(fault) => Some(fault),
             _ => None,
@@ -60,7 +78,7 @@ impl Fault {
     }
 
     /// The fault inside the error of a request.
-    pub(super) fn of_request(error: &ServiceError) -> Option<&Fault> {
+    pub(crate) fn of_request(error: &ServiceError) -> Option<&Fault> {
         match error {
             ServiceError::TransportSend(error) => Fault::of(error),
             _ => None,
@@ -81,21 +99,26 @@ impl Fault {
 
 /// Sends the requests of one connection.
 #[derive(Clone)]
-pub(super) struct Http {
-    client: reqwest::Client,
+pub(crate) struct Http {
+    sender: HttpSender,
     url: Arc<str>,
     headers: Headers,
-    spec: Arc<Spec>,
+    redactor: Redactor,
     changes: Changes,
 }
 
 impl Http {
     /// A failed request is announced to `changes`, so that the node probes the server at once.
-    pub(super) fn new(spec: &Arc<Spec>, endpoint: &Endpoint, changes: Changes) -> Result<Http, String> {
+    pub(crate) fn new(
+        endpoint: &Endpoint,
+        sender: HttpSender,
+        redactor: Redactor,
+        changes: Changes,
+    ) -> Result<Http, String> {
         if !reqwest::Url::parse(&endpoint.url).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
             return Err("its url is no http or https URL".to_owned());
         }
-        let header = |(name, value): (&String, &zeroize::Zeroizing<String>)| {
+        let header = |(name, value): (&String, &Zeroizing<String>)| {
             let (Ok(name), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::from_str(value)) else {
                 return Err(format!("its header {name} has characters that HTTP does not allow"));
             };
@@ -103,7 +126,7 @@ impl Http {
             Ok((name, value))
         };
         let headers = endpoint.headers.iter().map(header).collect::<Result<_, _>>()?;
-        Ok(Http { client: CLIENT.clone()?, url: Arc::from(&**endpoint.url), headers, spec: spec.clone(), changes })
+        Ok(Http { sender, url: Arc::from(&**endpoint.url), headers, redactor, changes })
     }
 
     fn with(&self, of_protocol: Headers) -> Headers {
@@ -118,7 +141,7 @@ impl Http {
         let request = request.header(ACCEPT, "text/event-stream, application/json");
         let request = request.headers(self.with(headers).into_iter().collect());
         let request = session.into_iter().fold(request, |request, id| request.header(HEADER_SESSION_ID, id));
-        outbound::send(request).await.map_err(|error| self.broken(error))
+        (self.sender.send)(request).await.map_err(|error| self.broken(error))
     }
 
     fn failed(&self, fault: Fault) -> Failed {
@@ -132,7 +155,7 @@ impl Http {
         while let Some(source) = cause.source() {
             cause = source;
         }
-        let cause = self.spec.secrets.redact(cause.to_string().as_bytes(), 200);
+        let cause = (self.redactor)(cause.to_string().as_bytes(), 200);
         let may_have_run = !error.is_connect() && !error.is_builder();
         let what = if may_have_run { "the connection broke" } else { "it cannot be reached" };
         Fault { why: format!("{what}: {cause}"), may_have_run }
@@ -156,7 +179,7 @@ impl StreamableHttpClient for Http {
             }
             _ => (None, false),
         };
-        let sent = self.send(self.client.post(&*self.url).json(&message), session.as_deref(), headers).await;
+        let sent = self.send(self.sender.client.post(&*self.url).json(&message), session.as_deref(), headers).await;
         let response = sent.map_err(|fault| self.failed(fault))?;
         // The server rejected the request for its session. rmcp opens a new one, and sends the request there.
         if response.status() == StatusCode::NOT_FOUND && session.is_some() {
@@ -203,7 +226,7 @@ impl StreamableHttpClient for Http {
         _: Option<String>,
         headers: Headers,
     ) -> Result<(), Failed> {
-        let deleted = self.client.delete_session(self.url.clone(), session, None, self.with(headers)).await;
+        let deleted = self.sender.client.delete_session(self.url.clone(), session, None, self.with(headers)).await;
         // The node has left the session either way, and rmcp would log a failure as an error.
         deleted.map_err(|_| StreamableHttpError::ServerDoesNotSupportDeleteSession)
     }
@@ -216,7 +239,7 @@ impl StreamableHttpClient for Http {
         _: Option<String>,
         headers: Headers,
     ) -> Result<BoxedSseResponse, Failed> {
-        let request = self.client.get(&*self.url);
+        let request = self.sender.client.get(&*self.url);
         let request = last_event.into_iter().fold(request, |request, id| request.header(HEADER_LAST_EVENT_ID, id));
         match self.send(request, session.as_deref(), headers).await {
             Ok(response) if response.status() == StatusCode::METHOD_NOT_ALLOWED => {

@@ -79,10 +79,10 @@ fn parts_that_are_not_kept_leave_a_note() {
 #[test]
 fn message_above_a_limit_keeps_only_the_id_that_it_answers() {
     let with = |values: usize| format!(r#"{{"result": {{"tools": [{}0]}}, "id": "a,b" }}"#, "0,".repeat(values - 5));
-    assert_eq!(crate::support::json::values(with(VALUES_MAX).as_bytes()), VALUES_MAX);
-    assert_eq!(kept(&with(VALUES_MAX), 999).unwrap(), with(VALUES_MAX).as_bytes());
+    assert_eq!(coordproto::input::json_values(with(JSON_VALUES_MAX).as_bytes()), JSON_VALUES_MAX);
+    assert_eq!(kept(&with(JSON_VALUES_MAX), 999).unwrap(), with(JSON_VALUES_MAX).as_bytes());
     let mut message = Message::default();
-    message.feed(with(VALUES_MAX + 1).as_bytes());
+    message.feed(with(JSON_VALUES_MAX + 1).as_bytes());
     assert_eq!((message.excess(), message.answers(), message.kept.len()), (Some(Excess::Values), Some("\"a,b\""), 0));
 
     let mut request = Message::default();

@@ -7,10 +7,10 @@ mod tests;
 
 use std::fmt;
 
-use crate::support::json::VALUES_MAX;
+use coordproto::input::JSON_VALUES_MAX;
 
 /// The longest message, and the longest list of tools.
-pub(super) const BYTES_MAX: usize = 16 << 20;
+pub(crate) const BYTES_MAX: usize = 16 << 20;
 
 /// How much of a result's `content` is kept, and of each string in it. An escape takes up to six bytes for one.
 const CONTENT_BYTES: usize = 512 << 10;
@@ -19,7 +19,7 @@ const CONTENT_BYTES: usize = 512 << 10;
 const STRUCTURE_BYTES: usize = 96 << 10;
 
 /// The only key of a `structuredContent` that was longer. Its value is the beginning of the JSON text.
-pub(super) const BEGINNING: &str = "crewlet/beginning";
+pub(crate) const BEGINNING: &str = "crewlet/beginning";
 
 /// Stands for the parts of `content` that are not kept.
 const FURTHER_PARTS: &[u8] = br#",{"type":"further parts"}"#;
@@ -33,7 +33,7 @@ const ID_BYTES: usize = 256;
 
 /// The limit that a message exceeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Excess {
+pub(crate) enum Excess {
     Bytes,
     Values,
     /// It is no JSON that rmcp can read.
@@ -51,14 +51,14 @@ impl Excess {
     }
 
     /// The limit that an error with this code and message stands for.
-    pub(super) fn of_error(code: i32, message: &str) -> Option<Excess> {
+    pub(crate) fn of_error(code: i32, message: &str) -> Option<Excess> {
         [Excess::Bytes, Excess::Values, Excess::Syntax]
             .into_iter()
             .find(|excess| excess.code() == code && message == STAND_IN)
     }
 
     /// The answer that ends the request with this id, which is JSON.
-    pub(super) fn answer(self, id: &str) -> String {
+    pub(crate) fn answer(self, id: &str) -> String {
         format!(r#"{{"jsonrpc":"2.0","id":{id},"error":{{"code":{},"message":"{STAND_IN}"}}}}"#, self.code())
     }
 }
@@ -67,7 +67,7 @@ impl fmt::Display for Excess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Excess::Bytes => write!(f, "is above the limit of {} MiB", BYTES_MAX >> 20),
-            Excess::Values => write!(f, "is above the limit of {VALUES_MAX} JSON values"),
+            Excess::Values => write!(f, "is above the limit of {JSON_VALUES_MAX} JSON values"),
             Excess::Syntax => write!(f, "is no MCP message"),
         }
     }
@@ -99,7 +99,7 @@ enum Lexeme {
 
 /// A message that is being read. It checks no syntax: valid JSON stays valid, and rmcp refuses the rest.
 #[derive(Default)]
-pub(super) struct Message {
+pub(crate) struct Message {
     kept: Vec<u8>,
     read: usize,
     /// How many values `kept` has, less one.
@@ -122,7 +122,7 @@ pub(super) struct Message {
 
 impl Message {
     /// Reads the next bytes.
-    pub(super) fn feed(&mut self, bytes: &[u8]) {
+    pub(crate) fn feed(&mut self, bytes: &[u8]) {
         self.read = self.read.saturating_add(bytes.len());
         if self.read > BYTES_MAX {
             self.exceed(Excess::Bytes);
@@ -136,18 +136,18 @@ impl Message {
     }
 
     /// The limit that the message has exceeded so far.
-    pub(super) fn excess(&self) -> Option<Excess> {
+    pub(crate) fn excess(&self) -> Option<Excess> {
         self.excess
     }
 
     /// The id of the request that the message answers, as JSON, once it was read.
-    pub(super) fn answers(&self) -> Option<&str> {
+    pub(crate) fn answers(&self) -> Option<&str> {
         let (_end, id) = self.id.split_last().filter(|_| self.is_answer && self.member != Member::Id)?;
         str::from_utf8(id).ok().filter(|_| id.len() < ID_BYTES).map(str::trim)
     }
 
     /// What is kept of the message.
-    pub(super) fn finish(self) -> Result<Vec<u8>, Excess> {
+    pub(crate) fn finish(self) -> Result<Vec<u8>, Excess> {
         self.excess.map_or(Ok(self.kept), Err)
     }
 
@@ -218,7 +218,7 @@ impl Message {
             _ => {}
         }
         self.values += usize::from(matches!(byte, b',' | b'[' | b'{') && !self.is_skipping);
-        if self.values >= VALUES_MAX {
+        if self.values >= JSON_VALUES_MAX {
             self.exceed(Excess::Values);
         }
         self.keep(byte);

@@ -1,12 +1,13 @@
 //! The connection to an MCP server over either transport: its handshake, and its list of tools.
 //!
-//! Tests: `turn/tests/tools`.
+//! Tests: `engine/node/src/turn/tests/tools`.
 
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engine::env::Env;
+use futures_util::future::BoxFuture;
 use rmcp::model::{
     ClientCapabilities, ClientConfig, Implementation, PaginatedRequestParams, ProtocolVersion, SubscriptionFilter, Tool,
 };
@@ -15,16 +16,16 @@ use rmcp::transport::IntoTransport;
 use rmcp::{ClientCacheConfig, ClientHandler, ClientLifecycleMode, ClientServiceExt, Peer, RoleClient, ServiceError};
 use tokio::sync::watch;
 
-use super::http::Fault;
-use super::message::{BYTES_MAX, Excess};
-use super::spec::Spec;
-use crate::support::json::{self, VALUES_MAX};
-use crate::support::race::unless;
+use crate::Redactor;
+use crate::http::Fault;
+use crate::message::{BYTES_MAX, Excess};
+use crate::transport::Connection;
+use coordproto::input::{JSON_VALUES_MAX, json_values};
 
 /// How long a server may take to answer after its start. Some download themselves first.
-pub(super) const START_WITHIN: Duration = Duration::from_secs(60);
+pub const START_WITHIN: Duration = Duration::from_secs(60);
 /// How long a running server may take to list its tools.
-pub(super) const LIST_WITHIN: Duration = Duration::from_secs(10);
+pub const LIST_WITHIN: Duration = Duration::from_secs(10);
 /// How often a server over HTTP lists its tools. That shows whether it is still there.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
 /// The most pages of one list of tools.
@@ -32,15 +33,19 @@ const PAGES_MAX: usize = 1000;
 /// The pause after a list. Some servers announce a change with every list.
 const LIST_PAUSE: Duration = Duration::from_millis(100);
 
-/// The open connection. Dropping it closes the transport.
-pub(super) type Service = RunningService<RoleClient, Changes>;
+/// How a server is reached.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Pipes,
+    Http,
+}
 
 /// Counts the reasons to list a server's tools again.
 #[derive(Clone, Default)]
-pub(super) struct Changes(watch::Sender<u64>);
+pub(crate) struct Changes(watch::Sender<u64>);
 
 impl Changes {
-    pub(super) fn announce(&self) {
+    pub(crate) fn announce(&self) {
         self.0.send_modify(|count| *count += 1);
     }
 
@@ -51,7 +56,7 @@ impl Changes {
 
 impl ClientHandler for Changes {
     fn get_info(&self) -> ClientConfig {
-        let this = Implementation::new(env!("CARGO_PKG_NAME"), env!("CARGO_PKG_VERSION"));
+        let this = Implementation::new("crewlet", env!("CARGO_PKG_VERSION"));
         ClientConfig::new(ClientCapabilities::default(), this)
             .with_protocol_version(ProtocolVersion::LATEST_WITH_INITIALIZE)
     }
@@ -63,38 +68,42 @@ impl ClientHandler for Changes {
 
 /// A server that answers, and its tools.
 #[derive(Clone)]
-pub(super) struct Client {
-    pub(super) peer: Peer<RoleClient>,
-    pub(super) spec: Arc<Spec>,
-    pub(super) tools: Arc<[Tool]>,
+pub struct Client {
+    pub(crate) peer: Peer<RoleClient>,
+    pub(crate) redactor: Redactor,
     /// Each running call holds a receiver.
-    pub(super) calls: watch::Sender<()>,
+    pub(crate) calls: watch::Sender<()>,
+    transport: Transport,
+    tools: Arc<[Tool]>,
     changes: Changes,
     /// The count of `changes` that `tools` includes.
     listed: u64,
 }
 
-/// Connects to a server, and lists its tools. `transport` is called again for a server that refuses `initialize`.
+/// Connects to a server, and lists its tools. `open` is called again for a server that refuses `initialize`.
 ///
 /// A server's messages can hold secrets, so no error quotes them.
-pub(super) async fn connect<T, E, A>(
+pub(crate) async fn connect<T, E, A>(
     env: &Env,
-    spec: &Arc<Spec>,
+    transport: Transport,
+    redactor: Redactor,
     changes: Changes,
-    transport: impl FnMut() -> Result<T, String>,
-) -> Result<(Service, Client), String>
+    open: impl FnMut() -> Result<T, String>,
+) -> Result<(Connection, Client), String>
 where
     T: IntoTransport<RoleClient, E, A>,
     E: std::error::Error + Send + Sync + 'static,
 {
     let connected = async {
-        let service = handshake(&changes, transport).await?;
+        let service = handshake(&changes, open).await?;
         // A cached list would hide a server that has gone.
         service.set_response_cache_config(ClientCacheConfig::disabled()).await;
         let peer = service.peer().clone();
         let listed = changes.count();
         let tools = list(&peer).await?;
-        Ok((service, Client { peer, spec: spec.clone(), tools, calls: watch::Sender::default(), changes, listed }))
+        let calls = watch::Sender::default();
+        let connection = Connection { service, calls: calls.clone() };
+        Ok((connection, Client { peer, redactor, calls, transport, tools, changes, listed }))
     };
     let connected = env.within(env.now() + START_WITHIN, Box::pin(connected)).await;
     connected.unwrap_or_else(|_| Err(format!("it did not answer within {} s", START_WITHIN.as_secs())))
@@ -103,8 +112,8 @@ where
 /// Sends `initialize` before `server/discover`. An old server may ignore an unknown first request, or end at it.
 async fn handshake<T, E, A>(
     changes: &Changes,
-    mut transport: impl FnMut() -> Result<T, String>,
-) -> Result<Service, String>
+    mut open: impl FnMut() -> Result<T, String>,
+) -> Result<RunningService<RoleClient, Changes>, String>
 where
     T: IntoTransport<RoleClient, E, A>,
     E: std::error::Error + Send + Sync + 'static,
@@ -118,7 +127,7 @@ where
         NoCompatibleProtocolVersion { .. } => Some("it speaks no revision of MCP that this node knows".to_owned()),
         _ => None,
     };
-    let old = changes.clone().serve_with_lifecycle(transport()?, ClientLifecycleMode::Initialize);
+    let old = changes.clone().serve_with_lifecycle(open()?, ClientLifecycleMode::Initialize);
     let why = match Box::pin(old).await {
         Ok(service) => return Ok(service),
         Err(
@@ -128,7 +137,7 @@ where
             | TransportError { .. }),
         ) => {
             let mode = ClientLifecycleMode::Discover { preferred_versions: vec![ProtocolVersion::V_2026_07_28] };
-            let new = changes.clone().serve_with_lifecycle(transport()?, mode);
+            let new = changes.clone().serve_with_lifecycle(open()?, mode);
             match Box::pin(new).await {
                 Ok(service) => return Ok(service),
                 Err(second) => why(&second).or_else(|| why(&first)),
@@ -152,8 +161,8 @@ async fn list(peer: &Peer<RoleClient>) -> Result<Arc<[Tool]>, String> {
         let page = peer.list_tools(Some(params)).await.map_err(|error| not_listed(&error))?;
         let text = serde_json::to_vec(&page.tools).expect("it was read from JSON");
         bytes += text.len();
-        values += json::values(&text);
-        if bytes > BYTES_MAX || values > VALUES_MAX {
+        values += json_values(&text);
+        if bytes > BYTES_MAX || values > JSON_VALUES_MAX {
             return Err(format!(
                 "its list of tools {}",
                 if bytes > BYTES_MAX { Excess::Bytes } else { Excess::Values }
@@ -182,18 +191,42 @@ fn not_listed(error: &ServiceError) -> String {
 }
 
 impl Client {
+    /// The server's tools, as it listed them last.
+    pub fn tools(&self) -> Arc<[Tool]> {
+        self.tools.clone()
+    }
+
+    /// What the server says about the use of its tools.
+    pub fn instructions(&self) -> Option<String> {
+        self.peer.peer_info()?.instructions.clone()
+    }
+
+    /// Whether the connection has ended.
+    pub fn is_closed(&self) -> bool {
+        self.peer.is_transport_closed()
+    }
+
     /// A test for later states of this server: whether their tools include every change that is known now.
-    pub(super) fn is_current(&self) -> impl Fn(&Client) -> bool + use<> {
+    pub fn is_current(&self) -> impl Fn(&Client) -> bool + use<> {
         let changes = self.changes.clone();
         let count = self.changes.count();
         move |later| later.listed >= count || !later.changes.0.same_channel(&changes.0)
     }
 
     /// Publishes the server's tools, now and after each change. Returns why a server over HTTP counts as gone.
-    pub(super) async fn follow(mut self, env: &Env, server: &str, publish: impl Fn(Client)) -> String {
+    pub fn follow<'a>(
+        self,
+        env: &'a Env,
+        server: &'a str,
+        publish: &'a (dyn Fn(Client) + Sync),
+    ) -> BoxFuture<'a, String> {
+        Box::pin(self.follow_tools(env, server, publish))
+    }
+
+    async fn follow_tools(mut self, env: &Env, server: &str, publish: &(dyn Fn(Client) + Sync)) -> String {
         let peer = self.peer.clone();
         let changes = self.changes.clone();
-        let is_remote = self.spec.endpoint().is_some();
+        let is_remote = self.transport == Transport::Http;
         let lists = async {
             let mut announced = changes.0.subscribe();
             let mut probes = is_remote;
@@ -223,11 +256,15 @@ impl Client {
                 if is_remote {
                     return error;
                 }
-                tracing::warn!(server, error, "mcp_tools_not_listed");
+                tracing::warn!(target: "crewlet::mcp::client", server, error, "mcp_tools_not_listed");
                 probes = true;
             }
         };
-        unless(Box::pin(subscribe(env, &peer, &changes)), lists).await.expect("the subscription never ends")
+        tokio::select! {
+            biased;
+            () = Box::pin(subscribe(env, &peer, &changes)) => unreachable!("the subscription never ends"),
+            why = lists => why,
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The standard output of a server, with each line as [`super::message`] keeps it. Tests: in this file.
+//! The standard output of a server, with each line as [`crate::message`] keeps it. Tests: in this file.
 
 use std::io;
 use std::pin::Pin;
@@ -7,11 +7,11 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use super::message::Message;
-use super::readable::readable;
+use crate::message::Message;
+use crate::readable::readable;
 
 /// Gives rmcp whole lines. An error takes the place of an answer above a limit.
-pub(super) struct Lines<R> {
+pub(crate) struct Lines<R> {
     from: R,
     line: Message,
     /// Whether the error for this line is out already. The line may never end.
@@ -20,7 +20,7 @@ pub(super) struct Lines<R> {
 }
 
 impl<R> Lines<R> {
-    pub(super) fn new(from: R) -> Lines<R> {
+    pub(crate) fn new(from: R) -> Lines<R> {
         Lines { from, line: Message::default(), is_refused: false, ready: Bytes::new() }
     }
 
@@ -70,13 +70,13 @@ impl<R: AsyncRead + Unpin> AsyncRead for Lines<R> {
 mod tests {
     use tokio::io::AsyncReadExt;
 
-    use super::super::message::Excess;
     use super::*;
-    use crate::support::json::VALUES_MAX;
+    use crate::message::Excess;
+    use coordproto::input::JSON_VALUES_MAX;
 
     #[tokio::test]
     async fn line_above_a_limit_becomes_one_error_and_the_next_line_is_whole() {
-        let many = "0,".repeat(VALUES_MAX);
+        let many = "0,".repeat(JSON_VALUES_MAX);
         let sent = format!(
             "{{\"id\":1,\"result\":[{many}{many}0]}}\n{{\"result\":[{many}0],\"id\":2}}\n{{\"params\":[{many}0]}}\n{{\"id\":3}}\r\n"
         );

@@ -1,17 +1,17 @@
-//! Reads server-sent events, with each one's data as [`super::message`] keeps it.
+//! Reads server-sent events, with each one's data as [`crate::message`] keeps it.
 //!
 //! rmcp's own reader holds a whole event, and its limit ends a call without a cause. Tests: in this file.
 
 use sse_stream::Sse;
 
-use super::message::{BYTES_MAX, Excess, Message};
+use crate::message::{BYTES_MAX, Excess, Message};
 
 /// How much is kept of a line other than `data`. A longer one is ignored.
 const FIELD_BYTES: usize = 32 << 10;
 
 /// A stream of events that is being read.
 #[derive(Default)]
-pub(super) struct Events {
+pub(crate) struct Events {
     /// The id of the request that the stream answers, as JSON.
     request: Option<String>,
     event: Sse,
@@ -24,17 +24,17 @@ pub(super) struct Events {
 }
 
 impl Events {
-    pub(super) fn answering(request: Option<String>) -> Events {
+    pub(crate) fn answering(request: Option<String>) -> Events {
         Events { request, ..Events::default() }
     }
 
     /// Whether an event above a limit has ended a request. Its end may never come, so the rest of the stream is not read.
-    pub(super) fn has_ended(&self) -> bool {
+    pub(crate) fn has_ended(&self) -> bool {
         self.has_ended
     }
 
     /// The events that these bytes complete.
-    pub(super) fn feed(&mut self, bytes: &[u8]) -> Vec<Sse> {
+    pub(crate) fn feed(&mut self, bytes: &[u8]) -> Vec<Sse> {
         let mut events = Vec::new();
         for part in bytes.split_inclusive(|byte| matches!(byte, b'\r' | b'\n')) {
             if std::mem::replace(&mut self.is_after_return, part.ends_with(b"\r")) && part == b"\n" {
@@ -96,7 +96,7 @@ impl Events {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::support::json::VALUES_MAX;
+    use coordproto::input::JSON_VALUES_MAX;
 
     fn data(text: &str) -> Sse {
         Sse { data: Some(text.to_owned()), ..Sse::default() }
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn event_above_a_limit_answers_the_request_and_ends_the_stream() {
-        let many = format!("data: {{\"result\": [{}", "0,".repeat(VALUES_MAX));
+        let many = format!("data: {{\"result\": [{}", "0,".repeat(JSON_VALUES_MAX));
         for (sent, excess) in [(many, Excess::Values), (":".repeat(2 * BYTES_MAX), Excess::Bytes)] {
             let mut events = Events::answering(Some("7".to_owned()));
             assert_eq!(events.feed(sent.as_bytes()), [data(&excess.answer("7"))]);
@@ -131,7 +131,7 @@ mod tests {
     /// The TypeScript SDK writes the id last. A stream that ended without it would be resumed at the same event.
     #[test]
     fn resumed_stream_skips_a_notification_above_a_limit_and_finds_the_id_of_an_answer() {
-        let many = "0,".repeat(2 * VALUES_MAX);
+        let many = "0,".repeat(2 * JSON_VALUES_MAX);
         let sent =
             format!("id: a\ndata: {{\"params\":[{many}0]}}\n\nid: b\ndata: {{\"result\":[{many}0],\"id\":7}}\n\n");
         let (mut events, mut read) = (Events::answering(None), Vec::new());

@@ -1,0 +1,31 @@
+//! A node's connection to one MCP server, over a child's pipes or Streamable HTTP. `crewlet::mcp` starts and restarts the servers.
+//!
+//! It is a crate of its own, so that the node's compiler never sees rmcp's generic code. Keep it that way: a public function here
+//! has no type parameters, and returns a boxed future. An `async fn` would be compiled in the crate that polls it.
+//!
+//! Tests: in each file, and `engine/node/src/turn/tests/tools`.
+
+mod call;
+mod client;
+mod content;
+mod events;
+mod http;
+mod lines;
+mod message;
+#[cfg(test)]
+#[path = "../../../../coordproto/tests/parsers/mutants.rs"]
+mod mutants;
+mod readable;
+mod transport;
+
+use std::sync::Arc;
+
+pub use rmcp::model::{JsonObject, Tool};
+
+pub use self::call::{Called, Meta, RESULT_BYTES_MAX};
+pub use self::client::{Client, LIST_WITHIN, START_WITHIN};
+pub use self::http::{Endpoint, HttpSender, with_call_settings};
+pub use self::transport::{Connection, Pipes, connect_over_http, connect_over_pipes};
+
+/// Removes a server's secrets from a text, and cuts the text after this many bytes.
+pub type Redactor = Arc<dyn Fn(&[u8], usize) -> String + Send + Sync>;

@@ -53,13 +53,23 @@ impl From<Coordination<Buckets<Memory>>> for Plane {
 }
 
 /// Runs an expression on the coordination handle, whatever its store.
+#[cfg(not(test))]
 macro_rules! on {
     ($plane:expr, $handle:ident => $work:expr) => {
         match $plane {
             $crate::plane::Plane::Nats($handle) => $work,
             $crate::plane::Plane::Memory($handle) => $work,
-            #[cfg(test)]
+        }
+    };
+}
+
+/// Each store compiles the engine's generic code again, so unit tests have only one.
+#[cfg(test)]
+macro_rules! on {
+    ($plane:expr, $handle:ident => $work:expr) => {
+        match $plane {
             $crate::plane::Plane::Test($handle) => $work,
+            _ => panic!("a unit test needs Plane::Test"),
         }
     };
 }

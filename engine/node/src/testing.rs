@@ -7,13 +7,17 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::api::requests::Storage;
 use coordproto::company::Company;
 use coordproto::posture::{Decision, Inputs, Pointer, Posture, decide};
+use engine::broker::{Access, Tls};
 use engine::env::Env;
+use engine::jetstream::{self, Jetstream};
 use engine::slots::buckets::Buckets;
 use engine::store::counting::Counting;
 use engine::store::faulty::{Fault, Faulty};
 use engine::store::memory::Memory;
+use engine::store::nats::Nats;
 use engine::{Acquire, Coordination, Lease, coordination};
 use kit::AnyStore;
 use serde_json::Value;
@@ -132,6 +136,16 @@ pub(crate) fn options(node: &str) -> coordination::Options {
 pub(crate) async fn open(env: &Env, store: &Link, node: &str) -> Joined {
     let store = AnyStore::new(store.clone());
     Box::pin(Coordination::open(env.clone(), &store, options(node))).await.unwrap()
+}
+
+/// Joins the fleet of a real broker, as `engine::connect` does.
+pub(crate) async fn connect(url: &str, node: &str, lease_ttl: Duration) -> Joined {
+    let env = Env::system();
+    let access = Access::external(url, None, Tls::default()).unwrap();
+    let base = access.connect_options().await.unwrap();
+    let link = Jetstream::connect(env.clone(), access.urls(), base, jetstream::Options::named(node)).await.unwrap();
+    let store = AnyStore::new(Nats::new(link, Storage::File));
+    Box::pin(Coordination::open(env, &store, coordination::Options { lease_ttl, ..options(node) })).await.unwrap()
 }
 
 /// Takes a node's presence, which must be free.

@@ -24,7 +24,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::posture::Posture;
-use engine::Coordination;
 use engine::env::Env;
 use engine::store::faulty::Fault;
 use engine::tasks::{self, Task};

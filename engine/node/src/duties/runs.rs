@@ -180,14 +180,14 @@ mod tests {
         let start = async |name: &str, about, runs: &[(&str, &str, i64)]| {
             let (node, lease_ttl) = (Some(name.to_owned()), Duration::from_secs(3600));
             let options = coordination::Options { node, prefix: "t".to_owned(), replicas: 1, lease_ttl };
-            let store = Coordination::open(env.clone(), &memory, options).await.unwrap();
+            let store = Coordination::open(env.clone(), &kit::AnyStore::new(memory.clone()), options).await.unwrap();
             let local = Local::open(&dir.path().join(name), env.clone()).await.unwrap();
             for (seat, schedule, second) in runs {
                 let (id, seat, schedule) = (second.to_string(), (*seat).to_owned(), (*schedule).to_owned());
                 let run = ScheduledRun { id, schedule, seat, due_at: at(0), fired_at: at(*second) };
                 local.record_run(&run).await.unwrap();
             }
-            (store.announce(about).await.unwrap(), Plane::from(store), local)
+            (store.announce(about).await.unwrap(), Plane::Test(store), local)
         };
         let n1 =
             start("n1", json!({"company_version": 2, "faults": []}), &[("ada", "report", 1), ("bob", "report", 3)])

@@ -95,8 +95,9 @@ mod tests {
     async fn record_keeps_the_newest_complete_backup() {
         let env = Env::seeded(1);
         let options = coordination::Options { node: None, prefix: "t".to_owned(), replicas: 1, lease_ttl: HOUR / 80 };
-        let store = Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap();
-        let (plane, now) = (Plane::from(store.clone()), env.wall());
+        let memory = kit::AnyStore::new(Memory::new(env.clone()));
+        let store = Coordination::open(env.clone(), &memory, options).await.unwrap();
+        let (plane, now) = (Plane::Test(store.clone()), env.wall());
         for refused in [Manifest::default(), manifest(now + CLOCK_AHEAD * 2)] {
             assert!(matches!(record(&env, &plane, &refused).await, Err(Error::Invalid(_))));
         }

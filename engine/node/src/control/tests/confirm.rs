@@ -136,8 +136,9 @@ async fn carry(mut node: TcpStream, broker: &str, mut way: watch::Receiver<Way>)
 #[tokio::test]
 async fn turn_after_a_cut_from_a_real_broker_has_the_newest_company() {
     let (env, dir) = (Env::system(), tempfile::tempdir().unwrap());
-    let fleet = engine::embedded().node("n1").await.unwrap();
-    let url = fleet.embedded_url().unwrap();
+    let embedded = engine::embedded().leases_only().await.unwrap();
+    let url = embedded.embedded_url().unwrap();
+    let fleet = testing::connect(&url, "n1", testing::TTL).await;
     let broker = url.rsplit(['@', '/']).next().unwrap().to_owned();
     let (listener, way) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), watch::Sender::new(Way::Open));
     let (url, watched) = (url.replace(&broker, &listener.local_addr().unwrap().to_string()), way.subscribe());
@@ -148,10 +149,10 @@ async fn turn_after_a_cut_from_a_real_broker_has_the_newest_company() {
             connections.push(tasks::spawn(async move { carry(node, &broker, way).await }));
         }
     });
-    let start = async |name: &str, store: Coordination| {
+    let start = async |name: &str, store: testing::Joined| {
         let local = Local::open(&dir.path().join(name), env.clone()).await.unwrap();
         let (keyring, runtime) = (Keyring::default(), Runtime::default());
-        let deps = Dependencies { env: env.clone(), plane: store.into(), local, keyring, runtime };
+        let deps = Dependencies { env: env.clone(), plane: Plane::Test(store), local, keyring, runtime };
         // No regular poll comes during the test.
         let options = Options { timing: Timing { interval: 60 * MINUTE }, ..Options::new(name) };
         let (reconciler, control) = crate::control::new(deps, options);
@@ -161,7 +162,7 @@ async fn turn_after_a_cut_from_a_real_broker_has_the_newest_company() {
     };
     let (other, _running) = start("n1", fleet).await;
     other.activate(change("one")).await.unwrap();
-    let (node, _running) = start("n2", engine::connect(url).node("n2").await.unwrap()).await;
+    let (node, _running) = start("n2", testing::connect(&url, "n2", testing::TTL).await).await;
     let Dependencies { plane, runtime, .. } = node.deps();
     let serves = || runtime.current().unwrap().company.name.clone();
 

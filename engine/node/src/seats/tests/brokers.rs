@@ -12,17 +12,18 @@ const SOON: Duration = Duration::from_secs(60);
 async fn every_seat_is_on_one_node_through_joins_leaves_and_deaths() {
     let (env, runtime, work) = (Env::system(), Runtime::default(), Work::default());
     apply(&runtime, 100);
-    let broker = engine::embedded().node("test").lease_ttl(TTL).await.unwrap();
+    let broker = engine::embedded().leases_only().await.unwrap();
     let url = broker.embedded_url().unwrap();
+    let observer = testing::connect(&url, "test", TTL).await;
     let join = async |name: &str| {
-        let fleet = engine::connect(&*url).node(name).lease_ttl(TTL).await.unwrap();
+        let fleet = testing::connect(&url, name, TTL).await;
         start(&env, &fleet, &runtime, &work)
     };
     let shared = async |shares: &[(&str, usize)]| {
         let want = shares.iter().map(|(node, share)| ((*node).to_owned(), *share)).collect();
         // The store has to say the same as the nodes.
         let holders = async || -> BTreeMap<String, String> {
-            let held = broker.list("seat").await.unwrap().into_iter().map(|lease| {
+            let held = observer.list("seat").await.unwrap().into_iter().map(|lease| {
                 let seat = lease.resource.name().strip_prefix("seat:").unwrap().to_owned();
                 (seat, lease.owner.split(':').next().unwrap().to_owned())
             });
@@ -47,7 +48,7 @@ async fn every_seat_is_on_one_node_through_joins_leaves_and_deaths() {
     let (known, joined) = ((env.clone(), runtime.clone(), work.clone(), url.clone()), oneshot::channel());
     dying.spawn(async move {
         let (env, runtime, work, url) = known;
-        let fleet = engine::connect(url).node("n3").lease_ttl(TTL).await.unwrap();
+        let fleet = testing::connect(&url, "n3", TTL).await;
         let _running = start(&env, &fleet, &runtime, &work);
         joined.0.send(()).unwrap();
         std::future::pending::<()>().await;
@@ -65,5 +66,5 @@ async fn every_seat_is_on_one_node_through_joins_leaves_and_deaths() {
     n2.stop().await;
     shared(&[("n1", 100)]).await;
     n1.stop().await;
-    assert_eq!(broker.list("seat").await.unwrap(), []);
+    assert_eq!(observer.list("seat").await.unwrap(), []);
 }

@@ -17,12 +17,9 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::client::Client;
-use crate::content;
+use crate::content::{self, RESULT_BYTES_MAX};
 use crate::http::Fault;
 use crate::message::Excess;
-
-/// The longest result that the model reads. A longer one would fill its context.
-pub const RESULT_BYTES_MAX: usize = 64 << 10;
 
 /// rmcp makes up these errors for a call whose session ended. They look like answers of the server.
 const SESSION_ENDED: [&str; 2] =

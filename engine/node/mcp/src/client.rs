@@ -17,9 +17,9 @@ use rmcp::{ClientCacheConfig, ClientHandler, ClientLifecycleMode, ClientServiceE
 use tokio::sync::watch;
 
 use crate::Redactor;
+use crate::changes::Changes;
 use crate::http::Fault;
 use crate::message::{BYTES_MAX, Excess};
-use crate::transport::Connection;
 use coordproto::input::{JSON_VALUES_MAX, json_values};
 
 /// How long a server may take to answer after its start. Some download themselves first.
@@ -40,20 +40,6 @@ pub(crate) enum Transport {
     Http,
 }
 
-/// Counts the reasons to list a server's tools again.
-#[derive(Clone, Default)]
-pub(crate) struct Changes(watch::Sender<u64>);
-
-impl Changes {
-    pub(crate) fn announce(&self) {
-        self.0.send_modify(|count| *count += 1);
-    }
-
-    fn count(&self) -> u64 {
-        *self.0.borrow()
-    }
-}
-
 impl ClientHandler for Changes {
     fn get_info(&self) -> ClientConfig {
         let this = Implementation::new("crewlet", env!("CARGO_PKG_VERSION"));
@@ -63,6 +49,30 @@ impl ClientHandler for Changes {
 
     async fn on_tool_list_changed(&self, _: NotificationContext<RoleClient>) {
         self.announce();
+    }
+}
+
+/// An open connection. Dropping it closes the transport.
+pub struct Connection {
+    service: RunningService<RoleClient, Changes>,
+    /// Each running call holds a receiver.
+    calls: watch::Sender<()>,
+}
+
+impl Connection {
+    /// Completes when the server closes the connection.
+    pub fn closed(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _reason = self.service.waiting().await;
+        })
+    }
+
+    /// Waits for the running calls, and then ends the session.
+    pub fn close(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.calls.closed().await;
+            let _reason = self.service.cancel().await;
+        })
     }
 }
 
@@ -210,7 +220,7 @@ impl Client {
     pub fn is_current(&self) -> impl Fn(&Client) -> bool + use<> {
         let changes = self.changes.clone();
         let count = self.changes.count();
-        move |later| later.listed >= count || !later.changes.0.same_channel(&changes.0)
+        move |later| later.listed >= count || !later.changes.is_same(&changes)
     }
 
     /// Publishes the server's tools, now and after each change. Returns why a server over HTTP counts as gone.
@@ -228,7 +238,7 @@ impl Client {
         let changes = self.changes.clone();
         let is_remote = self.transport == Transport::Http;
         let lists = async {
-            let mut announced = changes.0.subscribe();
+            let mut announced = changes.subscribe();
             let mut probes = is_remote;
             loop {
                 publish(self.clone());

@@ -2,8 +2,10 @@
 
 use serde_json::Value;
 
-use crate::call::RESULT_BYTES_MAX;
 use crate::message::BEGINNING;
+
+/// The longest result that the model reads. A longer one would fill its context.
+pub const RESULT_BYTES_MAX: usize = 64 << 10;
 
 /// The texts and links of a result, with a note for each part that a model cannot read as text.
 pub(crate) fn text(result: &Value) -> String {

@@ -21,7 +21,7 @@ use rmcp::transport::streamable_http_client::{StreamableHttpClient, StreamableHt
 use zeroize::Zeroizing;
 
 use crate::Redactor;
-use crate::client::Changes;
+use crate::changes::Changes;
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 

@@ -6,6 +6,7 @@
 //! Tests: in each file, and `engine/node/src/turn/tests/tools`.
 
 mod call;
+mod changes;
 mod client;
 mod content;
 mod events;
@@ -22,10 +23,11 @@ use std::sync::Arc;
 
 pub use rmcp::model::{JsonObject, Tool};
 
-pub use self::call::{Called, Meta, RESULT_BYTES_MAX};
-pub use self::client::{Client, LIST_WITHIN, START_WITHIN};
+pub use self::call::{Called, Meta};
+pub use self::client::{Client, Connection, LIST_WITHIN, START_WITHIN};
+pub use self::content::RESULT_BYTES_MAX;
 pub use self::http::{Endpoint, HttpSender, with_call_settings};
-pub use self::transport::{Connection, Pipes, connect_over_http, connect_over_pipes};
+pub use self::transport::{Pipes, connect_over_http, connect_over_pipes};
 
 /// Removes a server's secrets from a text, and cuts the text after this many bytes.
 pub type Redactor = Arc<dyn Fn(&[u8], usize) -> String + Send + Sync>;

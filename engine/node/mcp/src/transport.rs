@@ -1,4 +1,4 @@
-//! Opens a connection over each of the two transports, and closes it.
+//! Opens a connection over each of the two transports.
 //!
 //! Uses [`crate::client`] for the handshake. Tests: `engine/node/src/turn/tests/tools`.
 
@@ -6,41 +6,15 @@ use std::sync::Arc;
 
 use engine::env::Env;
 use futures_util::future::BoxFuture;
-use rmcp::RoleClient;
-use rmcp::service::RunningService;
 use rmcp::transport::common::client_side_sse::ExponentialBackoff;
 use rmcp::transport::streamable_http_client::{StreamableHttpClientTransport, StreamableHttpClientTransportConfig};
 use tokio::net::unix::pipe;
-use tokio::sync::watch;
 
 use crate::Redactor;
-use crate::client::{self, Changes, Client, Transport};
+use crate::changes::Changes;
+use crate::client::{self, Client, Connection, Transport};
 use crate::http::{Endpoint, Http, HttpSender};
 use crate::lines::Lines;
-
-/// An open connection. Dropping it closes the transport.
-pub struct Connection {
-    pub(crate) service: RunningService<RoleClient, Changes>,
-    /// Each running call holds a receiver.
-    pub(crate) calls: watch::Sender<()>,
-}
-
-impl Connection {
-    /// Completes when the server closes the connection.
-    pub fn closed(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            let _reason = self.service.waiting().await;
-        })
-    }
-
-    /// Waits for the running calls, and then ends the session.
-    pub fn close(self) -> BoxFuture<'static, ()> {
-        Box::pin(async move {
-            self.calls.closed().await;
-            let _reason = self.service.cancel().await;
-        })
-    }
-}
 
 /// The standard output and the standard input of a server's process.
 pub struct Pipes {

@@ -133,8 +133,8 @@ mod tests {
                 replicas: 1,
                 lease_ttl: Duration::from_secs(45),
             };
-            let plane: Plane =
-                Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap().into();
+            let store = kit::AnyStore::new(Memory::new(env.clone()));
+            let plane = Plane::Test(Coordination::open(env.clone(), &store, options).await.unwrap());
             let listeners = Arc::new(Listeners::default());
             let wakes: Vec<Arc<Wake>> = (0..1_200).map(|_| Arc::default()).collect();
             let mut listening = Vec::new();

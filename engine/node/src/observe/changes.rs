@@ -218,7 +218,8 @@ mod tests {
             replicas: 1,
             lease_ttl: Duration::from_secs(45),
         };
-        Changes::new(env.clone(), Coordination::open(env, store, options).await.unwrap().into())
+        let store = kit::AnyStore::new(store.clone());
+        Changes::new(env.clone(), Plane::Test(Coordination::open(env, &store, options).await.unwrap()))
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,7 +14,6 @@ use coordproto::record::integration::Integration;
 use coordproto::record::registration::{Disconnect, Phase};
 use engine::Coordination;
 use engine::env::Env;
-use engine::slots::buckets::Buckets;
 use engine::slots::config::Activation;
 use engine::store::counting::Counting;
 use engine::store::faulty::{Fault, Verb};
@@ -115,7 +114,7 @@ type Fleet = testing::Fleet<Hosted>;
 
 struct Hosted {
     /// The operator's node, which has no duty.
-    host: Coordination<Buckets<Memory>>,
+    host: testing::Joined,
     outside: Arc<Mutex<Outside>>,
     /// The clock of the loops. Its wall clock follows the paused time.
     clock: Env,
@@ -134,7 +133,8 @@ struct Node {
 impl Fleet {
     async fn new(document: &Value) -> Fleet {
         let fleet = testing::fleet(1);
-        let host = Coordination::open(fleet.env.clone(), &fleet.memory, options("host")).await.unwrap();
+        let store = kit::AnyStore::new(fleet.memory.clone());
+        let host = Coordination::open(fleet.env.clone(), &store, options("host")).await.unwrap();
         let clock = Env::seeded(2);
         let ticks = clock.clone();
         let _ticking = tasks::spawn(async move {
@@ -179,17 +179,19 @@ impl Fleet {
 
     async fn ask(&self, name: &str, disconnects: bool) {
         let disconnect = disconnects.then(|| Disconnect::new("op", self.env.wall()));
-        operate::ask(&self.host.clone().into(), &self.runtime.current().unwrap(), name, disconnect).await.unwrap();
+        operate::ask(&Plane::Test(self.host.clone()), &self.runtime.current().unwrap(), name, disconnect)
+            .await
+            .unwrap();
         self.env.sleep(SECOND).await;
     }
 
     async fn view(&self, name: &str) -> crate::api::integrations::IntegrationView {
-        let all = operate::list(&self.host.clone().into(), self.runtime.current().unwrap()).await.unwrap();
+        let all = operate::list(&Plane::Test(self.host.clone()), self.runtime.current().unwrap()).await.unwrap();
         all.into_iter().find(|view| view.name == name).unwrap()
     }
 
     async fn records(&self) -> Vec<String> {
-        list(&self.host.clone().into()).await.unwrap().into_iter().map(|row| row.record.integration).collect()
+        list(&Plane::Test(self.host.clone())).await.unwrap().into_iter().map(|row| row.record.integration).collect()
     }
 
     async fn holder(&self) -> Option<String> {

@@ -6,6 +6,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::input::{JSON_VALUES_MAX, json_values};
+use coordproto::record::status::cut;
 use engine::env::Env;
 use futures_util::future::BoxFuture;
 use rmcp::model::{
@@ -20,7 +22,6 @@ use crate::Redactor;
 use crate::changes::Changes;
 use crate::http::Fault;
 use crate::message::{BYTES_MAX, Excess};
-use coordproto::input::{JSON_VALUES_MAX, json_values};
 
 /// How long a server may take to answer after its start. Some download themselves first.
 pub const START_WITHIN: Duration = Duration::from_secs(60);
@@ -206,9 +207,10 @@ impl Client {
         self.tools.clone()
     }
 
-    /// What the server says about the use of its tools.
-    pub fn instructions(&self) -> Option<String> {
-        self.peer.peer_info()?.instructions.clone()
+    /// What the server says about the use of its tools, cut after `bytes_max`.
+    pub fn instructions(&self, bytes_max: usize) -> Option<String> {
+        let about = self.peer.peer_info()?;
+        Some(cut(about.instructions.as_ref()?.trim(), bytes_max).into_owned())
     }
 
     /// Whether the connection has ended.

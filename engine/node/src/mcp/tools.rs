@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::record::status::cut;
 use jiff::Timestamp;
 use mcp_client::{Client, LIST_WITHIN, START_WITHIN, Tool};
 use tokio::sync::watch;
@@ -67,8 +66,7 @@ impl Servers {
             let is_shared = applied.company.mcp_servers.get(&server).is_some_and(|server| server.shared);
             let row = if is_shared { server.clone() } else { format!("{seat}/{server}") };
             if let Some(client) = self.listed(&row).await {
-                let instructions = client.instructions();
-                let instructions = instructions.map(|text| cut(text.trim(), INSTRUCTIONS_BYTES_MAX).into_owned());
+                let instructions = client.instructions(INSTRUCTIONS_BYTES_MAX);
                 all.push(Ok(Serving { server, row, tools: client.tools(), instructions }));
                 continue;
             }

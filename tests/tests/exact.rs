@@ -49,7 +49,7 @@ const WRITTEN: usize = 1000;
 /// How many seats are held at once to measure the memory of one.
 const HELD: usize = 1000;
 
-/// How many claims or renewals run concurrently during that measurement.
+/// How many writes run concurrently in a measurement of memory.
 const AT_ONCE: usize = 50;
 
 /// Maximum memory of a held seat in bytes, including the client library's part.
@@ -386,8 +386,13 @@ async fn mirror_takes_less_than_twice_the_bytes_of_its_records() {
         let writer = store.open(&spec).await.expect("the bucket opens");
         let (seats, value) = ((0..RECORDS).map(other).collect::<Vec<_>>(), Bytes::from(vec![b'v'; value_bytes]));
         let write = async |seats: &[Resource]| {
-            let puts = seats.iter().map(|seat| writer.put(seat.key(), Write::Value(value.clone()), Expect::Any));
-            assert!(join_all(puts).await.iter().all(|put| matches!(put, Ok(Put::Stored(_)))));
+            // A request's timeout includes its wait behind the others, which is long on a busy machine.
+            for seats in seats.chunks(AT_ONCE) {
+                let puts = seats.iter().map(|seat| writer.put(seat.key(), Write::Value(value.clone()), Expect::Any));
+                for put in join_all(puts).await {
+                    assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+                }
+            }
         };
         write(&seats).await;
         let kept_after = async |listings: usize| {

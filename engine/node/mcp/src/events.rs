@@ -95,8 +95,9 @@ impl Events {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use coordproto::input::JSON_VALUES_MAX;
+
+    use super::*;
 
     fn data(text: &str) -> Sse {
         Sse { data: Some(text.to_owned()), ..Sse::default() }

@@ -68,11 +68,11 @@ impl<R: AsyncRead + Unpin> AsyncRead for Lines<R> {
 
 #[cfg(test)]
 mod tests {
+    use coordproto::input::JSON_VALUES_MAX;
     use tokio::io::AsyncReadExt;
 
     use super::*;
     use crate::message::Excess;
-    use coordproto::input::JSON_VALUES_MAX;
 
     #[tokio::test]
     async fn line_above_a_limit_becomes_one_error_and_the_next_line_is_whole() {

@@ -172,13 +172,11 @@ fn a_member_that_catches_up_hides_no_key() {
             links.set_round_trip_of(away.name(), Duration::from_millis(20) * round);
             links.heal_all();
             let (seats, quorum) = (class("seat").filter(), ReadConsistency::Quorum(barrier.clone()));
-            eventually(env, "all members have caught up", || async {
+            let has_caught_up = Cell::new(false);
+            let look = || async {
                 let names = [seats.as_str(), barrier.key.as_str()];
-                let copies = join_all((0..16).map(|_| near.copy(&names, near.deadline())));
-                let lists = join_all((0..4).map(|_| near.list(&seats, &quorum, near.deadline())));
-                let (copies, lists) = join(copies, lists).await;
                 let mut behind = false;
-                for copy in copies {
+                for copy in join_all((0..16).map(|_| near.copy(&names, near.deadline()))).await {
                     let Ok(Copy::Whole(held)) = copy else { return None };
                     let proved = prove(&held.entries, &barrier.key, barrier.revision).is_ok();
                     behind |= held.last_seq.is_none_or(|last| last < newest);
@@ -186,18 +184,25 @@ fn a_member_that_catches_up_hides_no_key() {
                         count(&hidden);
                     }
                 }
-                for list in lists {
-                    match list {
-                        Ok(listing) => {
-                            assert_eq!(listing.entries.len(), SEATS, "round {round}");
-                            count(&listed);
-                        }
-                        Err(_) => count(&unknown),
-                    }
-                }
+                has_caught_up.set(!behind);
                 (!behind).then_some(())
-            })
-            .await;
+            };
+            // A listing waits for the leader, which can take as long as the catch-up. So the looks do not wait for the listings.
+            let keep_listing = async {
+                while !has_caught_up.get() {
+                    for list in join_all((0..4).map(|_| near.list(&seats, &quorum, near.deadline()))).await {
+                        match list {
+                            Ok(listing) => {
+                                assert_eq!(listing.entries.len(), SEATS, "round {round}");
+                                count(&listed);
+                            }
+                            Err(_) => count(&unknown),
+                        }
+                    }
+                    env.sleep(Duration::from_millis(10)).await;
+                }
+            };
+            join(eventually(env, "all members have caught up", look), keep_listing).await;
             links.set_round_trip_of(away.name(), Duration::ZERO);
         }
         let [hidden, listed, unknown] = [hidden, listed, unknown].map(|count| count.get());

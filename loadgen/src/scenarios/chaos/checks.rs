@@ -8,7 +8,7 @@ use std::time::Duration;
 use coordproto::fault::Kind as Named;
 use engine::env::Instant;
 
-use super::schedule::{Kind, MINUTE};
+use super::schedule::{Fault, Kind, MINUTE, Way};
 use super::timeline::Entry;
 use crate::measure::histogram::nanos;
 use crate::nodes::account::{Account, Check, handle, seat_number};
@@ -45,6 +45,15 @@ pub(super) struct Seen {
     pub(super) listed: BTreeSet<(usize, u64, String)>,
     /// The processes that an upgrade replaced.
     pub(super) previous: BTreeSet<String>,
+}
+
+impl Seen {
+    /// Whether a fault on these nodes ends a holder of one of the checked seats. A node may hold only busy seats, which the
+    /// checks leave out.
+    pub(super) fn must_move_a_seat(&self, fault: &Fault, nodes: &[String]) -> bool {
+        let ends_a_process = fault.way == Way::Drained || fault.way == Way::Node && fault.kind != Kind::Freeze;
+        ends_a_process && self.listed.iter().any(|(.., holder)| nodes.contains(holder))
+    }
 }
 
 /// The model in the company with this number. So each call of the provider says which company it serves.

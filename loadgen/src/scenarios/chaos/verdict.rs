@@ -10,9 +10,9 @@ use coordproto::record::outcome;
 
 use super::alarms::{self, AFTERMATH, Cause};
 use super::busy;
-use super::checks::{Evidence, probes, require_evidence};
+use super::checks::{Evidence, Seen, probes, require_evidence};
 use super::cluster::{End, WATCHDOG};
-use super::schedule::{Fault, Kind, MINUTE, Way};
+use super::schedule::{Fault, Kind, MINUTE};
 use super::trial::{Failure, Stored, Trial};
 use crate::harness::run::Run;
 use crate::nodes::account::{Check, Interruption, handle};
@@ -66,7 +66,7 @@ impl Trial<'_> {
         }
         // Whether a fault meets a tool call is chance.
         checks.iter_mut().filter(|check| check.name == "hit").for_each(|check| check.wrong = 0);
-        checks.iter_mut().filter(|check| is_complete && self.has_cause(check.name)).for_each(require_evidence);
+        checks.iter_mut().filter(|check| is_complete && self.has_cause(check.name, &seen)).for_each(require_evidence);
         if testbed::clock::library().is_none() && !chaos.args.faults.contains(&super::schedule::Kind::Clock) {
             checks.push(Check::of("clock", 0, Vec::new(), "libfaketime is not installed".to_owned()));
         }
@@ -116,14 +116,17 @@ impl Trial<'_> {
     }
 
     /// Whether the schedule must give a check some evidence.
-    fn has_cause(&self, check: &str) -> bool {
-        let has =
-            |wanted: fn(&Fault) -> bool| self.chaos.schedule.iter().flat_map(|episode| &episode.faults).any(wanted);
+    fn has_cause(&self, check: &str, seen: &Seen) -> bool {
+        let faults = || self.chaos.schedule.iter().flat_map(|episode| &episode.faults);
+        let has = |wanted: fn(&Fault) -> bool| faults().any(wanted);
         match check {
             "probes" => has(|fault| fault.length >= MINUTE),
             "busy" => self.chaos.args.healthy,
             "company" => has(|fault| matches!(fault.kind, Kind::Activate | Kind::Upgrade)),
-            "tokens" => has(|fault| fault.way == Way::Drained || fault.way == Way::Node && fault.kind != Kind::Freeze),
+            "tokens" => faults().any(|fault| {
+                let names: Vec<String> = fault.members.iter().map(|place| self.cluster.name(*place)).collect();
+                seen.must_move_a_seat(fault, &names)
+            }),
             _ => true,
         }
     }

@@ -11,7 +11,7 @@ use crate::nodes::logs::Logs;
 use crate::nodes::provider::Call;
 use crate::nodes::tool::{Entry as ToolCall, Fence, Work};
 use crate::scenarios::chaos::checks::{Activation, Evidence, Seen, Sighting, model, probes, require_evidence};
-use crate::scenarios::chaos::schedule::Kind;
+use crate::scenarios::chaos::schedule::{Fault, Kind, Way};
 use crate::scenarios::chaos::timeline::{Entry, Figures, Recovery};
 
 const S: Duration = Duration::from_secs(1);
@@ -203,4 +203,14 @@ fn unwritten_history_excuses_only_that_turn_of_the_previous_program() {
     assert!(dropped("n1.1", 7, "seat-001").is_empty());
     assert!(dropped("n1.1", 10, "seat-000").is_empty(), "the new program repeated it");
     assert!(dropped("n2.1", 38, "seat-000").is_empty());
+}
+
+#[test]
+fn end_of_a_node_must_move_a_seat_only_if_it_held_a_checked_one() {
+    let fault = |kind, way| Fault { kind, way, members: vec![2], buckets: &[], damage: None, after: S, length: S };
+    let seen = Seen { listed: [(0, 1, "n1".to_owned())].into(), ..Seen::default() };
+    let must_move = |fault: Fault, node: &str| seen.must_move_a_seat(&fault, &[node.to_owned()]);
+    assert!(must_move(fault(Kind::Damage, Way::Node), "n1"));
+    assert!(!must_move(fault(Kind::Damage, Way::Node), "n3"));
+    assert!(!must_move(fault(Kind::Freeze, Way::Node), "n1"));
 }

@@ -1,5 +1,5 @@
 //! The instruction gate: counts the instructions of every pure path with callgrind, and compares them with the checked-in
-//! counts.
+//! counts, or with those of a base commit.
 //!
 //! It needs valgrind, and `gungraun-runner` in the same version as the library. It starts itself again as a gungraun
 //! benchmark, and checks the output: see [`benches::instructions`].
@@ -7,10 +7,10 @@
 use std::process::{Command, ExitCode, Stdio};
 
 use benches::baseline::is_written;
-use benches::instructions::{INSTRUCTIONS, PERCENT, here, judge, read};
+use benches::instructions::{Expected, GATE, INSTRUCTIONS, here, read};
 use benches::paths::ALL;
 use benches::plant::planted;
-use benches::verdict::Run;
+use benches::results::Results;
 
 /// The allocator of the programs. With the C library's, a count depends on what else the heap holds, down to the length of this
 /// program's path.
@@ -30,7 +30,7 @@ mod counting {
     fn ready(number: usize) -> Box<dyn Work> {
         let path = ALL[number];
         let planted = planted().expect("the gate has looked at it");
-        if planted.is_some_and(|planted| planted == path.name) { path.planted().ready() } else { path.ready() }
+        if planted.is_some_and(|planted| planted.name == path.name) { path.planted().ready() } else { path.ready() }
     }
 
     #[library_benchmark]
@@ -62,41 +62,33 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     match gate() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            eprintln!("instructions: FAILED\n  {}", why.join("\n  "));
-            ExitCode::FAILURE
-        }
+        Ok(None) => ExitCode::SUCCESS,
+        Ok(Some(results)) => results.publish(),
+        Err(why) => Results::cannot_judge(GATE, why).publish(),
     }
 }
 
-fn gate() -> Result<(), Vec<String>> {
-    let one = |why: String| vec![why];
-    if let Some(planted) = planted().map_err(one)? {
-        println!("instructions: planted: {planted}");
-        if ALL.iter().all(|path| path.name != planted) {
-            return Err(one(format!("{planted}: planted, and no path whose instructions are counted")));
+/// `None` if the run wrote the table.
+fn gate() -> Result<Option<Results>, String> {
+    if let Some(planted) = planted()? {
+        println!("{GATE}: planted: {planted}");
+        if ALL.iter().all(|path| path.name != planted.name) {
+            return Err(format!("{planted}: planted, and no path whose instructions are counted"));
         }
     }
-    let mut baseline = INSTRUCTIONS.read().map_err(one)?;
-    let counted = count().map_err(one)?;
-    let here = here();
-    if is_written().map_err(one)? {
-        baseline.made_on = here;
-        baseline.rows = counted.iter().map(|&(name, count)| (name.to_owned(), vec![count as f64])).collect();
-        return INSTRUCTIONS.write(&baseline).map_err(one);
+    let mut table = INSTRUCTIONS.read()?;
+    let counted = count()?;
+    if is_written()? {
+        table.made_on = here();
+        table.rows = counted.iter().map(|&(name, count)| (name.to_owned(), vec![count as f64])).collect();
+        return INSTRUCTIONS.write(&table).map(|()| None);
     }
-    for (name, count) in &counted {
-        let was = baseline.of(name).and_then(|numbers| numbers.first());
-        let change =
-            was.map_or_else(|| "NEW".to_owned(), |was| format!("{:+.2} %", 100.0 * (*count as f64 / was - 1.0)));
-        println!("{name:40} {count:>12} {change:>10}");
+    let results = Expected::find(table, &here())?.judge(&counted);
+    for figure in &results.figures {
+        let change = figure.ratio.map_or_else(|| "NEW".to_owned(), |ratio| format!("{:+.2} %", 100.0 * (ratio - 1.0)));
+        println!("{:42} {:>12} {change:>10}", figure.name, figure.tree);
     }
-    let new = counted.iter().filter(|(name, _)| baseline.of(name).is_none()).map(|(name, _)| (*name).to_owned());
-    let run = Run { gate: "instructions", all: ALL.len(), wrong: judge(&counted, &baseline), new: new.collect() };
-    let end = run.settle(&baseline.elsewhere(&here))?;
-    println!("{end}; off by {PERCENT} % passes");
-    Ok(())
+    Ok(Some(results))
 }
 
 /// Counts every path with gungraun.

@@ -16,8 +16,6 @@ use std::process::Command;
 
 use engine::input;
 
-use crate::verdict::Wrong;
-
 /// The largest table that is read.
 const TABLE_BYTES_MAX: usize = 1 << 20;
 
@@ -25,7 +23,7 @@ const TABLE_BYTES_MAX: usize = 1 << 20;
 const NAME_CHARS_MAX: usize = 100;
 
 /// The environment variable that makes a run write its table.
-const MODE: &str = "CREWLET_BASELINE";
+pub(crate) const MODE: &str = "CREWLET_BASELINE";
 
 /// A checked-in table.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -56,8 +54,12 @@ impl Table {
     /// # Errors
     /// If it cannot be read, with its path.
     pub fn read(&self) -> Result<Baseline, String> {
-        let path = self.path();
-        let text = input::text(&path, TABLE_BYTES_MAX).map_err(|error| format!("{}: {error}", path.display()))?;
+        self.read_at(&self.path())
+    }
+
+    /// Reads a table of this kind from another file.
+    pub(crate) fn read_at(&self, path: &Path) -> Result<Baseline, String> {
+        let text = input::text(path, TABLE_BYTES_MAX).map_err(|error| format!("{}: {error}", path.display()))?;
         Baseline::parse(&text, self.each).map_err(|why| format!("{}: {why}", path.display()))
     }
 
@@ -113,10 +115,10 @@ impl Baseline {
 
     /// Reports the benchmarks that are in the table and did not run. A removed benchmark would otherwise go unnoticed. New
     /// benchmarks are not reported.
-    pub fn missing<'a>(&self, ran: impl Iterator<Item = &'a str>) -> Vec<Wrong> {
+    pub fn missing<'a>(&self, ran: impl Iterator<Item = &'a str>) -> Vec<String> {
         let ran: Vec<&str> = ran.collect();
         let gone = self.rows.iter().map(|(name, _)| name).filter(|name| !ran.contains(&name.as_str()));
-        gone.map(|name| Wrong::Broken(format!("{name}: in the baseline, and missing from this run"))).collect()
+        gone.map(|name| format!("{name}: in the baseline, and missing from this run")).collect()
     }
 
     /// The numbers of a name.
@@ -139,7 +141,7 @@ impl Baseline {
         text
     }
 
-    /// The differences between this machine and the baseline's, one line each. If there are any, the gate only advises.
+    /// The differences between this machine and the baseline's, one line each.
     pub fn elsewhere(&self, here: &[Fact]) -> Vec<String> {
         let told = |(fact, value): &Fact, there: &[Fact]| match there.iter().find(|(known, _)| known == fact) {
             Some((_, same)) if same == value => None,
@@ -209,10 +211,10 @@ mod tests {
     fn what_went_missing_is_broken_and_what_is_new_is_not() {
         let baseline = Baseline::parse(TEXT, 1).unwrap();
         let missing = |ran: &[&str]| baseline.missing(ran.iter().copied());
-        let gone = [Wrong::Broken("key: in the baseline, and missing from this run".to_owned())];
-        assert_eq!(missing(&["leader read", "key"]), []);
+        let gone = ["key: in the baseline, and missing from this run"];
+        assert_eq!(missing(&["leader read", "key"]), [""; 0]);
         assert_eq!(missing(&["leader read"]), gone);
-        assert_eq!(missing(&["leader read", "key", "new"]), []);
+        assert_eq!(missing(&["leader read", "key", "new"]), [""; 0]);
         assert_eq!(missing(&["leader read", "new"]), gone, "one that is new stands in for none that is gone");
     }
 

@@ -1,19 +1,21 @@
 //! Benchmarks, and the gates that fail when the code gets more expensive.
 //!
 //! - [`paths`] lists everything that is measured without a broker, for criterion and the instruction gate.
-//! - [`baseline`] reads and writes the checked-in tables. [`instructions`] compares counts, and [`verdict`] decides on them.
-//! - [`timed`] compares operations on real brokers with those of a base commit.
+//! - [`baseline`] reads and writes the checked-in tables. [`instructions`] compares counts.
+//! - [`timed`] compares operations on real brokers with those of a [`base`] commit.
+//! - [`results`] prints and writes what a gate has found.
 //! - [`plant`] adds a regression on purpose, to test the gates.
 //! - This file has test data with the size and shape of a real fleet.
 //!
 //! `benches/README.md` explains each gate, its output, and how to update its baseline.
 
+pub mod base;
 pub mod baseline;
 pub mod instructions;
 pub mod paths;
 pub mod plant;
+pub mod results;
 pub mod timed;
-pub mod verdict;
 pub mod work;
 
 use coordproto::attempt::Trail;

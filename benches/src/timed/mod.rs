@@ -1,9 +1,9 @@
-//! The timed gate: runs each operation with a base commit and with the working tree in turn, and compares the brokers' CPU.
+//! The timed gate: runs each operation with a base commit and with the working tree in turn, and compares its CPU and time.
 //!
-//! [`base`] builds the base's [`worker`]. [`stand`] alternates two workers over the [`rows`], and [`judge`] decides.
+//! [`base_worker`] builds the base's [`worker`]. [`stand`] alternates two workers over the [`rows`], and [`judge`] decides.
 //! Tests: in each file. `benches/README.md` explains the output.
 
-pub mod base;
+pub mod base_worker;
 mod cpu;
 pub mod judge;
 mod leaders;

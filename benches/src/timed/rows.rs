@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::baseline::Table;
 
-/// The limit of each row: how many percent more CPU than the base it may take.
-pub const LIMITS: Table = Table { file: "limits.txt", each: 1 };
+/// The limits of each row: how many percent more than the base it may take of the brokers' CPU, the engine's CPU, and time.
+pub const LIMITS: Table = Table { file: "limits.txt", each: 3 };
 
 /// One measured operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -22,6 +22,7 @@ pub(super) struct Side {
     name: &'static str,
     input: ChildStdin,
     output: Lines<BufReader<ChildStdout>>,
+    pub(super) pid: u32,
     _process: Child,
 }
 
@@ -39,10 +40,16 @@ impl Side {
         let mut process = command.spawn().map_err(|error| format!("start {}: {error}", program.display()))?;
         let (input, output) = process.stdin.take().zip(process.stdout.take()).ok_or("a worker without pipes")?;
         let output = BufReader::new(output).lines();
-        let mut side = Side { env: env.clone(), name, input, output, _process: process };
+        let pid = process.id().ok_or("a worker has ended at its start")?;
+        let mut side = Side { env: env.clone(), name, input, output, pid, _process: process };
         // The URL has a password, so it is no argument.
         side.send(format!("{url} {name} {replicas}\n")).await?;
         Ok(side)
+    }
+
+    /// Makes each following operation compute and sleep for this long.
+    pub(super) async fn plant(&mut self, compute: Duration, sleep: Duration) -> Result<(), String> {
+        self.send(format!("plant {} {}\n", compute.as_nanos(), sleep.as_nanos())).await
     }
 
     /// Runs one step of a row, and returns the time that the worker measured.

@@ -27,6 +27,17 @@ const QUIET: Duration = Duration::from_millis(1);
 /// How often the gate looks for quiet brokers before it goes on.
 const QUIET_LOOKS: usize = 50;
 
+/// The kinds of regressions that a test of the gate can plant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loss {
+    /// The work is done again.
+    Repeat,
+    /// The client computes for half of its usual CPU time more.
+    ClientCpu,
+    /// The client sleeps for half of the operation's usual time. The timer rounds that up to a millisecond.
+    Sleep,
+}
+
 /// Checks that this system reports CPU time, before the gate spends minutes on a build.
 ///
 /// # Errors
@@ -36,7 +47,7 @@ pub fn check_clock() -> Result<(), String> {
     Reading::of(&[std::os::unix::process::parent_id()]).map(drop)
 }
 
-/// Measures rows with two worker programs, the base's first. The second does the `planted` row twice.
+/// Measures rows with two worker programs, the base's first. In the `planted` row, the second gets that loss.
 ///
 /// # Errors
 /// Brokers that do not start, or an operation that fails.
@@ -44,13 +55,14 @@ pub async fn measure(
     env: &Env,
     programs: [&Path; 2],
     rows: &[Row],
-    planted: Option<&str>,
+    planted: Option<(&str, Loss)>,
 ) -> Result<Vec<Measured>, String> {
     let mut measured = Vec::new();
     for rows in rows.chunk_by(|one, next| one.members == next.members) {
         let mut stand = Box::pin(Stand::open(env, programs, rows)).await?;
         for row in rows {
-            measured.push(stand.alternate(row, planted == Some(row.name)).await?);
+            let loss = planted.filter(|(name, _)| *name == row.name).map(|(_, loss)| loss);
+            measured.push(stand.alternate(row, loss).await?);
         }
     }
     Ok(measured)
@@ -84,11 +96,15 @@ impl Stand {
         Ok(Stand { env: env.clone(), sides: [base, tree], brokers, _cluster: cluster })
     }
 
-    async fn alternate(&mut self, row: &Row, is_planted: bool) -> Result<Measured, String> {
+    async fn alternate(&mut self, row: &Row, loss: Option<Loss>) -> Result<Measured, String> {
         // The first slices create records and fill caches.
-        for side in [0, 1, 1, 0] {
+        for side in [0, 1, 1] {
             self.slice(side, row).await?;
         }
+        let usual = self.slice(0, row).await?;
+        let compute = if loss == Some(Loss::ClientCpu) { usual.engine_cpu / 2 } else { Duration::ZERO };
+        let sleep = if loss == Some(Loss::Sleep) { usual.time / 2 } else { Duration::ZERO };
+        self.sides[1].plant(compute, sleep).await?;
         let mut pairs = Vec::new();
         let until = self.env.now() + row.length();
         while pairs.len() < PAIRS_MIN || self.env.now() < until {
@@ -98,23 +114,27 @@ impl Stand {
                 let mut pair = [Cost::default(); 2];
                 for side in [first, 1 - first] {
                     pair[side] = self.slice(side, row).await?;
-                    if is_planted && side == 1 {
+                    if loss == Some(Loss::Repeat) && side == 1 {
                         pair[side] = pair[side] + self.slice(side, row).await?;
                     }
                 }
                 pairs.push(pair);
             }
         }
+        self.sides[1].plant(Duration::ZERO, Duration::ZERO).await?;
         Measured::of(row.name, &pairs)
     }
 
     /// The cost of one operation in one slice.
     async fn slice(&mut self, side: usize, row: &Row) -> Result<Cost, String> {
         self.sides[side].step("prepare", row).await?;
-        let before = self.quiet().await?;
+        let worker = [self.sides[side].pid];
+        let brokers_before = self.quiet().await?;
+        let worker_before = Reading::of(&worker)?;
         let time = self.sides[side].step("run", row).await?;
-        let cpu = self.quiet().await?.since(&before);
-        Ok(Cost { cpu: cpu / row.times, time: time / row.times })
+        let brokers_cpu = self.quiet().await?.since(&brokers_before);
+        let engine_cpu = Reading::of(&worker)?.since(&worker_before);
+        Ok(Cost { brokers_cpu: brokers_cpu / row.times, engine_cpu: engine_cpu / row.times, time: time / row.times })
     }
 
     /// Reads the brokers' CPU once they are quiet. Replicas still work after the reply, and that belongs to the same slice.

@@ -40,7 +40,8 @@ const CHANGED: usize = 10;
 /// Serves the gate until standard input ends. The first line is `URL PREFIX REPLICAS`.
 ///
 /// Every other line is `STEP OPERATION SEATS TIMES`. The step `prepare` does the work that the gate must not measure, and `run`
-/// does the rest. `SEATS` selects the fleet with that many held seats.
+/// does the rest. `SEATS` selects the fleet with that many held seats. The line `plant COMPUTE SLEEP` has no reply, and adds that
+/// many nanoseconds of work and of waiting to each later operation.
 ///
 /// # Errors
 /// An invalid line, or an operation that fails or has a wrong result.
@@ -52,7 +53,10 @@ pub fn main() -> Outcome {
             if line.is_empty() {
                 return Ok(());
             }
-            println!("{}", worker.obey(&line).await?.as_nanos());
+            match line.strip_prefix("plant ") {
+                Some(times) => worker.planted = Planted::parse(times)?,
+                None => println!("{}", worker.obey(&line).await?.as_nanos()),
+            }
         }
     }))
 }
@@ -66,6 +70,33 @@ struct Worker {
     site: Site,
     store: Nats,
     fleets: HashMap<usize, Fleet>,
+    planted: Planted,
+}
+
+/// A loss in each operation, to test the gate.
+#[derive(Default)]
+struct Planted {
+    compute: Duration,
+    sleep: Duration,
+}
+
+impl Planted {
+    fn parse(times: &str) -> Outcome<Planted> {
+        let [compute, sleep] = words(times)?;
+        Ok(Planted { compute: Duration::from_nanos(compute.parse()?), sleep: Duration::from_nanos(sleep.parse()?) })
+    }
+
+    async fn lose(&self, env: &Env) {
+        if !self.compute.is_zero() {
+            let until = env.now() + self.compute;
+            while env.now() < until {
+                std::hint::spin_loop();
+            }
+        }
+        if !self.sleep.is_zero() {
+            env.sleep(self.sleep).await;
+        }
+    }
 }
 
 /// Where a worker keeps its buckets.
@@ -109,7 +140,7 @@ impl Worker {
         let [url, prefix, replicas] = words(line)?;
         let config = Config { prefix: prefix.into(), lease_ttl: TTL, replicas: replicas.parse()?, ..Config::default() };
         let site = Site { env: Env::system(), access: Access::external(url, None, Tls::default())?, config };
-        Ok(Worker { store: site.connect().await?, site, fleets: HashMap::new() })
+        Ok(Worker { store: site.connect().await?, site, fleets: HashMap::new(), planted: Planted::default() })
     }
 
     async fn obey(&mut self, line: &str) -> Outcome<Duration> {
@@ -126,6 +157,7 @@ impl Worker {
             "run" => {
                 for turn in 0..times {
                     Box::pin(fleet.run(operation, turn)).await?;
+                    self.planted.lose(&self.site.env).await;
                 }
             }
             _ => return Err(format!("unknown step {step:?}").into()),
@@ -272,6 +304,11 @@ mod tests {
                 }
             }
             assert_eq!(worker.fleets[&0].claimed, 202, "each fresh claim takes a new seat");
+
+            for times in ["30000000 0", "0 30000000"] {
+                worker.planted = Planted::parse(times).unwrap();
+                assert!(worker.obey("run get 0 2").await.unwrap() >= Duration::from_millis(60), "{times}");
+            }
 
             worker.obey("run claim-fresh 100 1").await.unwrap();
             assert_eq!(worker.obey("run list 100 1").await.unwrap_err().to_string(), "found 101, expected 100");

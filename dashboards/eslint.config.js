@@ -1,4 +1,4 @@
-// The lints of the fleet's page and its tests. The report page's scripts and uPlot are not checked.
+// The lints of `fleet/`, `report/` and the tests. The scripts beside this file and uPlot are not checked.
 import js from "@eslint/js";
 import globals from "globals";
 
@@ -31,6 +31,8 @@ export default [
       ],
     },
   },
+  // `loadgen` joins these with the scripts beside this file into one.
+  { files: ["report/**"], languageOptions: { sourceType: "script", globals: globals.browser } },
   { files: ["tests/**"], languageOptions: { globals: globals.node } },
   // These tests pass functions to the browser.
   { files: ["tests/browser/**"], languageOptions: { globals: globals.browser } },

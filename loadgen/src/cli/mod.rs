@@ -13,7 +13,6 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use coordproto::terminal;
 
 use crate::driver::options::{Order, Output};
-use crate::harness::target::Unavailable;
 use crate::results::compare::CompareArgs;
 use crate::results::page::PageArgs;
 use crate::scenarios::budgets::BudgetsArgs;
@@ -78,10 +77,12 @@ fn void_flags(matches: &ArgMatches) -> Vec<&'static str> {
     let Some((command, matches)) = matches.subcommand() else { return Vec::new() };
     let is_given =
         |name: &str| matches.ids().any(|id| id == name) && matches.value_source(name) == Some(ValueSource::CommandLine);
-    let is_json = is_given("output") && matches.get_one("output") == Some(&Output::Json);
+    // `compare` has no table, and an output of another type.
+    let has_table = is_given("table") && !is_given("baseline");
+    let is_void_table = has_table && matches.get_one("output") == Some(&Output::Json);
     let all = [
         (command == "size" && is_given("duration"), "--duration has no effect: a search runs until it has its answer"),
-        (is_json && is_given("table") && !is_given("baseline"), "--table has no effect with --output json"),
+        (is_void_table, "--table has no effect with --output json"),
     ];
     all.into_iter().filter_map(|(is_void, text)| is_void.then_some(text)).collect()
 }
@@ -159,8 +160,6 @@ pub(crate) enum Command {
     #[cfg(not(feature = "rollout"))]
     Provider(Unbuilt),
     #[command(mut_arg("duration", |arg| arg.default_value("30m")))]
-    #[command(mut_arg("url", |arg| arg.hide(true).value_parser(not_ours)))]
-    #[command(mut_arg("creds", |arg| arg.hide(true)), mut_arg("tls_ca", |arg| arg.hide(true)))]
     Soak(Order<SoakArgs>),
     #[command(mut_arg("slo", |arg| arg.default_value("renew.p99<50ms")))]
     #[command(mut_arg("duration", |arg| arg.hide(true)), mut_arg("floor", |arg| arg.hide(true)))]
@@ -187,8 +186,9 @@ fn members(input: &str) -> Result<u8, &'static str> {
     }
 }
 
+#[cfg(feature = "rollout")]
 fn not_ours(_: &str) -> Result<String, String> {
-    Err(Unavailable::NotOurs.to_string())
+    Err(crate::harness::target::Unavailable::NotOurs.to_string())
 }
 
 fn not_raw(_: &str) -> Result<PathBuf, &'static str> {
@@ -253,7 +253,13 @@ pub(crate) mod tests {
         let soak = |line: &str| Cli::try_parse_from(line.split(' '));
         let Command::Soak(order) = soak("loadgen soak").unwrap().command else { panic!("another command") };
         assert_eq!(order.common.duration, Duration::from_secs(1800));
-        let error = soak("loadgen soak --url nats://10.0.0.1:4222").unwrap_err().to_string();
+        assert_eq!((order.common.url, order.args.real_nodes), (None, false));
+    }
+
+    #[cfg(feature = "rollout")]
+    #[test]
+    fn load_with_its_own_nodes_refuses_a_url() {
+        let error = Cli::try_parse_from("loadgen chaos --url nats://10.0.0.1:4222".split(' ')).unwrap_err().to_string();
         assert!(error.contains("nats://10.0.0.1:4222") && error.contains("brokers that it starts itself"), "{error}");
     }
 
@@ -266,7 +272,7 @@ pub(crate) mod tests {
             "loadgen size",
             "loadgen fleet --duration 1s --table",
             "loadgen floor --output json",
-            "loadgen compare a b",
+            "loadgen compare a b --output json",
         ] {
             assert_eq!(void(line), "", "{line}");
         }

@@ -28,13 +28,13 @@ use crate::measure::histogram::nanos;
 use crate::measure::recorder::Outcome;
 use crate::results::compare::Comparison;
 use crate::results::environment::{Environment, Store};
-use crate::results::page;
 use crate::results::report::{
     Anomalies, BringUp, Findings, Measurements, Own, Phase, PhaseLatency, Report, SchemaVersion, command_line,
     ensure_writable, write_distributions,
 };
 use crate::results::table::{self, Style};
 use crate::results::trend::Trend;
+use crate::results::{hlog, junit, page};
 use crate::support::console::{Progress, clear_progress, fail, print, progress, say, show_progress, warn};
 use crate::support::exit::Exit;
 use crate::support::limits;
@@ -74,6 +74,10 @@ pub(crate) async fn drive<S: Scenario>(order: Order<S::Args>, mut signals: Signa
     if let Some(dir) = common.out.clone() {
         let writable = tasks::blocking(move || ensure_writable(&dir)).await;
         writable.map_err(|error| fail(Exit::Failed, format_args!("--out: {error}")))?;
+    }
+    if let Some(path) = common.junit.clone() {
+        let writable = tasks::blocking(move || ensure_writable(path.parent().unwrap_or(&path))).await;
+        writable.map_err(|error| fail(Exit::Failed, format_args!("--junit: {error}")))?;
     }
     let env = Env::seeded(seed);
     let distance = OptionFuture::from(common.round_trip.map(|asked| Distance::start(env.clone(), asked))).await;
@@ -316,20 +320,28 @@ impl<S: Scenario> Session<'_, S> {
         if exit == Exit::Ok && self.common.fail_on_regression {
             exit = compared.as_ref().map_or(exit, Comparison::exit);
         }
-        let compared = compared.map(|compared| if self.common.table { compared.render() } else { compared.summary() });
         if let Some(dir) = &self.common.out {
-            let distributions = write_distributions(dir, &self.run.recorder.snapshot());
-            match distributions.and_then(|()| report.write(dir)) {
+            let recorder = &self.run.recorder;
+            let histograms = write_distributions(dir, &recorder.snapshot())
+                .and_then(|()| hlog::write(dir, &report, &recorder.by_due_time()));
+            match histograms.and_then(|()| report.write(dir)) {
                 Ok(path) => say(format_args!("report: {}", terminal::line(&path.to_string_lossy()))),
                 Err(error) => exit = fail(Exit::Failed, error),
             }
         }
         let beside = || Some(self.common.out.as_ref()?.join("report.html"));
         if let Some(path) = self.common.html.clone().or_else(beside)
-            && let Err(error) = page::write(&path, &[&report])
+            && let Err(error) = page::write(&path, &report)
         {
             exit = fail(Exit::Failed, error);
         }
+        let gate = compared.as_ref().filter(|_| self.common.fail_on_regression);
+        if let Some(path) = &self.common.junit
+            && let Err(error) = junit::write(path, &report, gate, exit)
+        {
+            exit = fail(Exit::Failed, error);
+        }
+        let compared = compared.map(|compared| if self.common.table { compared.render() } else { compared.summary() });
         let text = match self.common.output {
             Output::Text => {
                 let report = report.escaped();

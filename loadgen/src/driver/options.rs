@@ -42,12 +42,15 @@ pub(crate) struct Common {
     /// Seed for all random choices; defaults to the seed of the --baseline report, or to 42.
     #[arg(long, value_name = "N", value_parser = input::count)]
     pub(crate) seed: Option<u64>,
-    /// Directory for report.json, report.html and the latency distributions (*.hgrm).
+    /// Directory for report.json, report.html, the latency distributions (*.hgrm) and the interval log (latency.hlog).
     #[arg(short, long, value_name = "DIR")]
     pub(crate) out: Option<PathBuf>,
     /// File for the report as a page; with --out, that is DIR/report.html unless this is given.
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
+    /// File for the results as JUnit XML, with a case for each service level and check.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) junit: Option<PathBuf>,
     /// After the run, measures raw NATS requests for two seconds each, as a baseline for the operations.
     #[arg(long, conflicts_with_all = ["creds", "tls_ca"])]
     pub(crate) floor: bool,

@@ -9,7 +9,7 @@ use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
 /// The top of the range.
-const TOP: Duration = Duration::from_secs(60);
+pub(crate) const TOP: Duration = Duration::from_secs(60);
 
 /// A percentile in reports, in thousandths: 999 for p99.9.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

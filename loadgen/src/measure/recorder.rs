@@ -23,6 +23,7 @@ use std::time::Duration;
 use engine::env::{Env, Instant};
 use parking_lot::{Mutex, RwLock};
 
+use crate::measure::due::DueTimeline;
 use crate::measure::histogram::Samples;
 pub use crate::measure::outcome::Outcome;
 use crate::measure::stall::{StallWatch, Stalls};
@@ -167,6 +168,8 @@ struct Kind {
 #[derive(Default)]
 struct State {
     measured: Measured,
+    /// Apart from `measured`, so that a partial report does not copy it.
+    by_due_time: DueTimeline,
     warmup: Counts,
     /// Operations due before this instant are warm-up, also if they began as measured.
     warmup_until: Option<Instant>,
@@ -248,6 +251,7 @@ impl Recorder {
             state.warmup.add(&earlier.counts);
             state.warmup_until = Some(due.start);
             state.measured.series = earlier.series;
+            state.by_due_time = DueTimeline::default();
         }
         // Last, so that no operation begins in the old results and ends in the new ones.
         *self.run.measured.write() = Window { from: Some(due.start), until: Some(due.end) };
@@ -326,6 +330,11 @@ impl Recorder {
         each.fold((Duration::ZERO, 0), |(late, count), (more, others)| (late + more, count + others))
     }
 
+    /// A copy of the measured operations by their due time, by name. It is large, so take it after the run.
+    pub(crate) fn by_due_time(&self) -> Vec<(&'static str, DueTimeline)> {
+        self.ops.iter().map(|(name, op)| (*name, op.0.state.lock().by_due_time.clone())).collect()
+    }
+
     /// A copy of all results, by name. It copies histograms, so use it for reports only.
     pub fn snapshot(&self) -> Vec<Snapshot> {
         let of = |(name, op): (&&'static str, &Op)| {
@@ -364,6 +373,9 @@ impl Op {
         let mut state = self.0.state.lock();
         let measured = measured && !state.became_warmup(intended);
         state.counts(measured).scheduled += 1;
+        if measured {
+            state.by_due_time.at(intended.since(self.0.run.origin)).schedule();
+        }
         let due = state.step.as_ref().map(|(due, _)| due).filter(|due| due.contains(&intended));
         let step = due.map(|due| due.start);
         if let Some(step) = state.step(step) {
@@ -432,6 +444,9 @@ impl Started {
         }
         if !is_measured {
             return;
+        }
+        if outcome.is_definite() {
+            state.by_due_time.at(self.intended.since(run.origin)).answer(corrected);
         }
         let measured = &mut state.measured;
         measured.requests += requests;

@@ -530,7 +530,7 @@ impl Process {
 }
 
 /// Converts clock ticks to a duration.
-fn cpu_time(ticks: u64) -> Duration {
+pub(crate) fn cpu_time(ticks: u64) -> Duration {
     let a_second = rustix::param::clock_ticks_per_second().max(1);
     Duration::from_secs(ticks / a_second) + Duration::from_secs(ticks % a_second) / a_second as u32
 }

@@ -68,6 +68,19 @@ pub(crate) fn sustained_slope(points: &[(f64, f64)], doubt: f64) -> f64 {
     lower_bound(early).min(lower_bound(late))
 }
 
+/// The geometric mean of positive values, and the bounds within which a further value lies with the error probability `doubt`.
+/// `None` for fewer than three values.
+pub(crate) fn prediction(values: &[f64], doubt: f64) -> Option<[f64; 3]> {
+    if values.len() < 3 || values.iter().any(|value| *value <= 0.0) {
+        return None;
+    }
+    let n = values.len() as f64;
+    let mean = values.iter().map(|value| value.ln()).sum::<f64>() / n;
+    let variance = values.iter().map(|value| (value.ln() - mean).powi(2)).sum::<f64>() / (n - 1.0);
+    let reach = student(1.0 - doubt / 2.0, n - 1.0) * (variance * (1.0 + 1.0 / n)).sqrt();
+    Some([mean, mean - reach, mean + reach].map(f64::exp))
+}
+
 /// One block of a run, prepared for a figure.
 pub(crate) struct Draw {
     /// The phase of the block. Blocks are redrawn within their phase.
@@ -166,7 +179,8 @@ pub(crate) fn gamma(quantile: f64, mean: f64, variance: f64) -> f64 {
     mean * (1.0 - deviation * deviation + normal(quantile) * deviation).powi(3)
 }
 
-/// The quantile of Student's t-distribution for 5 or more degrees of freedom (Abramowitz and Stegun 26.7.5).
+/// The quantile of Student's t-distribution (Abramowitz and Stegun 26.7.5). It needs 5 degrees of freedom, or 2 for a quantile up
+/// to 0.975.
 fn student(quantile: f64, freedom: f64) -> f64 {
     let x = normal(quantile);
     let x3 = x.powi(3);

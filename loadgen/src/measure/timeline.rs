@@ -165,9 +165,8 @@ impl Period for TimeBlock {
     fn join(&mut self, next: &TimeBlock) {
         self.ended += next.ended;
         self.requests += next.requests;
-        for (sum, more) in [(&mut self.ok_us, &next.ok_us), (&mut self.refused_us, &next.refused_us)] {
-            more.0.iter().for_each(|(top, count)| *sum.0.entry(*top).or_default() += count);
-        }
+        self.ok_us.add(&next.ok_us);
+        self.refused_us.add(&next.refused_us);
     }
 }
 
@@ -181,14 +180,22 @@ impl Distribution {
         *self.0.entry(bucket(latency)).or_default() += 1;
     }
 
+    pub(crate) fn add(&mut self, more: &Distribution) {
+        more.0.iter().for_each(|(top, count)| *self.0.entry(*top).or_default() += count);
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.0.values().sum()
     }
 
     /// The top of the bucket with this percentile; `None` with too few values.
     pub(crate) fn percentile(&self, percentile: Percentile) -> Option<Duration> {
-        let count = self.count();
-        let rank = (count >= percentile.needs()).then(|| percentile.rank(count))?;
+        self.percentile_among(percentile, self.count())
+    }
+
+    /// The same among `all` values, of which the missing ones are longer than any other. `None` if it is such a one.
+    pub(crate) fn percentile_among(&self, percentile: Percentile, all: u64) -> Option<Duration> {
+        let rank = (all >= percentile.needs()).then(|| percentile.rank(all))?;
         let mut up_to = 0;
         let top = self.0.iter().find(|(_, values)| {
             up_to += *values;

@@ -2,6 +2,7 @@
 //!
 //! The columns are `Value Percentile TotalCount 1/(1-Percentile)`, with values in milliseconds. Percentiles and counts never
 //! decrease. Only the last line has percentile 1 and `inf`; its count is the number of samples. The footer lines start with `#[`.
+//! The format has no place for operations without an answer, so a comment counts them.
 
 use std::fmt::Write;
 
@@ -10,8 +11,18 @@ use crate::measure::histogram::Samples;
 /// Steps per halving of the distance to 100 %.
 const TICKS: u32 = 5;
 
+/// The file of an operation with these answers. Without an answer it has only a comment, because a row would read as 0 ms.
+pub(crate) fn file(name: &str, answers: &Samples, unanswered: Option<&str>) -> String {
+    match (answers.count(), unanswered) {
+        (0, None) => format!("# {name}: no operation was measured\n"),
+        (0, Some(unanswered)) => format!("# {name}: {unanswered}\n"),
+        (_, None) => text(answers),
+        (_, Some(unanswered)) => format!("{}# {name}: {unanswered}, and are missing above\n", text(answers)),
+    }
+}
+
 /// The distribution of `samples` as text.
-pub(crate) fn text(samples: &Samples) -> String {
+fn text(samples: &Samples) -> String {
     let histogram = &samples.histogram;
     let ms = |micros: f64| micros / 1000.0;
     let total = histogram.len();
@@ -83,7 +94,6 @@ mod tests {
     #[test]
     fn the_distribution_is_well_formed_whatever_the_samples() {
         let ms = Duration::from_millis;
-        check(&[]);
         check(&[ms(3)]);
         check(&[ms(3); 100_000]);
         assert_eq!(check(&[ms(1), ms(70_000)]).last().unwrap()[0], 70_000.0, "beyond the histogram's range");

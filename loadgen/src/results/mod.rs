@@ -3,6 +3,9 @@
 pub(crate) mod compare;
 pub mod environment;
 pub(crate) mod hgrm;
+pub(crate) mod history;
+pub(crate) mod hlog;
+pub(crate) mod junit;
 pub(crate) mod page;
 pub mod report;
 pub mod slo;

@@ -9,6 +9,7 @@ use coordproto::terminal::line;
 use serde_json::{Value, json};
 
 use crate::results::compare::Comparison;
+use crate::results::history::History;
 use crate::results::report::{FileError, Report, write_file};
 use crate::support::console::{fail, say};
 use crate::support::exit::Exit;
@@ -16,16 +17,20 @@ use crate::support::exit::Exit;
 const EXAMPLES: &str = "\
 Examples:
   loadgen report reports/today
-  loadgen report reports/before reports/after";
+  loadgen report reports/before reports/after
+  loadgen report reports/*";
 
-/// Renders the report of an earlier run as a page, or two runs side by side.
+/// Renders the report of an earlier run as a page, two runs side by side, or the trend of each figure over more runs.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct PageArgs {
     /// The report.json of a run, or its directory; for two runs, the earlier one first.
-    #[arg(value_name = "PATH", required = true, num_args = 1..=2)]
+    #[arg(value_name = "PATH", required = true, num_args = 1..)]
     paths: Vec<PathBuf>,
-    /// The page to write; defaults to report.html beside the report, and to comparison.html beside the later of two.
+    /// Draws the trend also of one or two runs.
+    #[arg(long)]
+    trend: bool,
+    /// The page to write; defaults to report.html, comparison.html or trend.html beside the last report.
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
 }
@@ -36,29 +41,43 @@ pub(crate) fn command(args: &PageArgs) -> Result<Exit, Exit> {
     let paths: Vec<PathBuf> = args.paths.iter().map(file).collect();
     let runs: Result<Vec<Report>, FileError> = paths.iter().map(|path| Report::read(path)).collect();
     let runs = runs.map_err(|error| fail(Exit::Usage, error))?;
-    let name = if runs.len() == 1 { "report.html" } else { "comparison.html" };
+    let runs: Vec<&Report> = runs.iter().collect();
+    let (name, data) = match runs.len() {
+        1 if !args.trend => ("report.html", runs_data(&runs)),
+        2 if !args.trend => ("comparison.html", runs_data(&runs)),
+        _ => ("trend.html", json!({ "runs": [], "history": History::of(&runs) })),
+    };
     let beside = || paths[paths.len() - 1].with_file_name(name);
-    write(&args.html.clone().unwrap_or_else(beside), &runs.iter().collect::<Vec<_>>())
-        .map_err(|error| fail(Exit::Failed, error))?;
+    write_data(&args.html.clone().unwrap_or_else(beside), &data).map_err(|error| fail(Exit::Failed, error))?;
     Ok(Exit::Ok)
 }
 
-/// Writes the page of these runs, and says where.
-pub(crate) fn write(path: &Path, runs: &[&Report]) -> Result<(), FileError> {
-    write_file(path, html(runs).as_bytes())?;
+/// Writes the page of a run, and says where.
+pub(crate) fn write(path: &Path, run: &Report) -> Result<(), FileError> {
+    write_data(path, &runs_data(&[run]))
+}
+
+fn write_data(path: &Path, data: &Value) -> Result<(), FileError> {
+    write_file(path, html(data).as_bytes())?;
     say(format_args!("page: {}", line(&path.to_string_lossy())));
     Ok(())
 }
 
-/// The page of one run, or of two.
-fn html(runs: &[&Report]) -> String {
+/// The data for the page of one run, or of two.
+fn runs_data(runs: &[&Report]) -> Value {
     let comparison = match runs {
         [before, after] => differences(&Comparison::of(before, after)),
         _ => Value::Null,
     };
-    let data = json!({ "runs": runs.iter().map(|run| readable(run)).collect::<Vec<_>>(), "comparison": comparison });
-    let style =
-        concat!(include_str!("../../../dashboards/uplot/uPlot.min.css"), include_str!("../../../dashboards/page.css"));
+    json!({ "runs": runs.iter().map(|run| readable(run)).collect::<Vec<_>>(), "comparison": comparison })
+}
+
+fn html(data: &Value) -> String {
+    let style = concat!(
+        include_str!("../../../dashboards/uplot/uPlot.min.css"),
+        include_str!("../../../dashboards/page.css"),
+        include_str!("../../../dashboards/report/history.css")
+    );
     let uplot = concat!(
         "/*\n",
         include_str!("../../../dashboards/uplot/LICENSE"),
@@ -68,6 +87,9 @@ fn html(runs: &[&Report]) -> String {
     let script = concat!(
         include_str!("../../../dashboards/figures.js"),
         include_str!("../../../dashboards/charts.js"),
+        include_str!("../../../dashboards/report/unanswered.js"),
+        include_str!("../../../dashboards/report/growth.js"),
+        include_str!("../../../dashboards/report/history.js"),
         include_str!("../../../dashboards/page.js")
     );
     include_str!("../../../dashboards/page.html")
@@ -92,7 +114,7 @@ fn readable(report: &Report) -> Value {
 fn differences(comparison: &Comparison) -> Value {
     let row = |row: &crate::results::compare::Row| {
         json!({
-            "of": row.of, "figure": row.figure, "before": row.before, "after": row.after,
+            "of": row.of, "figure": row.figure, "before": row.before.text, "after": row.after.text,
             "ratio": row.ratio.map(|[ratio, ..]| ratio), "finding": row.finding.name(),
         })
     };
@@ -120,7 +142,7 @@ mod tests {
         let mut report = full(Anomalies::default());
         report.seed = u64::MAX;
         report.command.push("</script><b>{{script}}".to_owned());
-        let html = html(&[&report]);
+        let html = html(&runs_data(&[&report]));
         assert_eq!(html.matches("</script>").count(), 3, "of the library, the data and the page");
         let data = html.split(r#"id="data">"#).nth(1).unwrap().split("</script>").next().unwrap();
         let data: Value = serde_json::from_str(data).unwrap();
@@ -130,18 +152,24 @@ mod tests {
     }
 
     #[test]
-    fn report_is_rendered_beside_its_file_alone_and_in_a_pair() {
+    fn report_is_rendered_beside_its_file_alone_in_a_pair_and_as_a_trend() {
         let dir = tempfile::tempdir().unwrap();
         let [before, after] = ["before", "after"].map(|name| dir.path().join(name));
         for dir in [&before, &after] {
             full(Anomalies::default()).write(dir).unwrap();
         }
-        command(&PageArgs { paths: vec![after.join("report.json")], html: None }).unwrap();
-        command(&PageArgs { paths: vec![before.clone(), after.clone()], html: None }).unwrap();
+        command(&PageArgs { paths: vec![after.join("report.json")], trend: false, html: None }).unwrap();
+        command(&PageArgs { paths: vec![before.clone(), after.clone()], trend: false, html: None }).unwrap();
         assert!(after.join("report.html").exists() && !before.join("report.html").exists());
         let pair = std::fs::read_to_string(after.join("comparison.html")).unwrap();
         assert!(pair.contains(r#""figure":"p50""#), "the figures of both are compared");
-        let missing = PageArgs { paths: vec![dir.path().join("none")], html: None };
+        for (paths, trend) in [(vec![after.clone(), after.clone(), before.clone()], false), (vec![after.clone()], true)]
+        {
+            let page = paths[paths.len() - 1].join("trend.html");
+            command(&PageArgs { paths, trend, html: None }).unwrap();
+            assert!(std::fs::read_to_string(page).unwrap().contains(r#""name":"renew p50""#));
+        }
+        let missing = PageArgs { paths: vec![dir.path().join("none")], trend: false, html: None };
         assert_eq!(command(&missing), Err(Exit::Usage));
     }
 }

@@ -84,7 +84,7 @@ fn figure_of(figure: &str, is_share: bool) -> Option<(String, Unit)> {
 impl Slo {
     /// Checks the measurements against this service level. They have a latency of `all` only if every operation was answered.
     pub fn judge(&self, measurements: &Measurements) -> Judged {
-        let op = measurements.ops.get(&self.operation).filter(|op| !self.counts_all || unanswered(op) == 0);
+        let op = measurements.ops.get(&self.operation).filter(|op| !self.counts_all || op.arrivals.unanswered() == 0);
         self.judged(op.and_then(|op| self.measured(op)))
     }
 
@@ -101,7 +101,7 @@ impl Slo {
         let figure = self.latency_figure()?;
         let op = measurements.ops.get(&self.operation)?;
         let all = op.arrivals.scheduled;
-        let unanswered = unanswered(op);
+        let unanswered = op.arrivals.unanswered();
         let effect = if self.counts_all {
             "They count as too slow".to_owned()
         } else {
@@ -187,9 +187,11 @@ impl Slo {
     }
 }
 
-/// Unknown answers and errors, and operations that were dropped or are still in flight.
-fn unanswered(op: &Operation) -> u64 {
-    op.arrivals.scheduled.saturating_sub(op.arrivals.ok + op.arrivals.refused)
+/// The result for a service level in one line. A latency also states how many operations got no answer.
+pub(crate) fn result_line(judged: &Judged, measurements: &Measurements) -> String {
+    let operation = judged.slo.split('.').next().unwrap_or_default().trim();
+    let op = measurements.ops.get(operation).filter(|_| judged.unit == Unit::Ns);
+    format!("{judged}{}", op.map(|op| op.arrivals.unanswered_suffix()).unwrap_or_default())
 }
 
 impl fmt::Display for Slo {
@@ -233,6 +235,14 @@ mod tests {
         assert_eq!(["renew.all.p99<1s", "renew.p99<1s", "claim.all.p99<1s"].map(is_missed), [true, false, false]);
         assert!(warning("renew.p99<1s").unwrap().contains("renew.all.p99 counts them as too slow"));
         assert_eq!(["renew.p50<1s", "renew.unknown<1", "claim.max<1s"].map(warning), [None, None, None]);
+    }
+
+    #[test]
+    fn line_of_a_latency_states_the_unanswered() {
+        let line = |slo: &str| result_line(&judged(slo), &full(Anomalies::default()).measurements);
+        assert_eq!(line("renew.p99<1s"), "slo renew.p99<1s: 599 us: kept; 98 of 6,001 got no answer");
+        assert_eq!(line("renew.unknown<1"), "slo renew.unknown<1: 37: MISSED");
+        assert_eq!(line("claim.max<1s"), "slo claim.max<1s: 49.0 ms: kept");
     }
 
     #[test]

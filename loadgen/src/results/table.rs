@@ -15,6 +15,8 @@ use coordproto::terminal;
 use crate::measure::histogram::{Percentile, Percentiles};
 use crate::measure::sampler::Usage;
 use crate::results::report::{Arrivals, Operation, Report, Verdict};
+use crate::results::slo;
+use crate::results::trend::Finding;
 use crate::support::console::may_colour;
 use crate::support::units::{bytes, count, per_second, percent, plural, time};
 
@@ -56,14 +58,14 @@ pub(crate) fn render(report: &Report, remarks: &[String], style: &Style) -> Stri
         text.push_str(&format!("fault at {}: {} was {}\n", time(fault.t_ns), fault.server, fault.detail));
     }
     text.push_str(&format!(
-        "\n{}\n\nLatency of ok and refused answers, from the intended start; service: from the actual send.\n\n",
+        "\n{}\n\nLatency of ok and refused answers only, from the intended start; service: from the actual send.\n\n",
         operations(report, style.columns)
     ));
     text.push_str(&facts(report));
     text
 }
 
-fn verdict(report: &Report) -> String {
+pub(crate) fn verdict(report: &Report) -> String {
     let mut line = match report.findings.verdict {
         Verdict::Ok => "verdict: ok".to_owned(),
         Verdict::Failed => {
@@ -75,24 +77,39 @@ fn verdict(report: &Report) -> String {
     if report.interrupted {
         line.push_str(&format!(" (interrupted after {})", time(report.duration_ns)));
     }
+    let caveats = caveats(report);
+    if caveats.is_empty() { line } else { format!("{line}, but {}", caveats.join(", and ")) }
+}
+
+/// What a reader must know beside the verdict, which depends only on anomalies.
+fn caveats(report: &Report) -> Vec<String> {
+    let is_ok = report.findings.verdict == Verdict::Ok;
+    let mut caveats = Vec::new();
     let missing = seats_missing(report);
     if missing > 0 {
-        line.push_str(&format!(", but too slow: {} had no holder at the end", plural(missing, "seat", "seats")));
+        caveats.push(format!("too slow: {} had no holder at the end", plural(missing, "seat", "seats")));
+    }
+    caveats.extend(report.measurements.unanswered_in_words().filter(|_| is_ok));
+    for (finding, what) in [(Finding::Rising, "grew"), (Finding::Unmeasured, "had too few points")] {
+        let series = report.trends.iter().filter(|trend| trend.finding == finding).count();
+        if series > 0 {
+            caveats.push(format!("{series} series {what}"));
+        }
     }
     let missed = report.slos.iter().filter(|slo| !slo.met).count() as u64;
     if missed > 0 {
-        line.push_str(&format!(", but {} missed", plural(missed, "service level was", "service levels were")));
+        caveats.push(format!("{} missed", plural(missed, "service level was", "service levels were")));
     }
     let checks = report.params.get("checks").and_then(serde_json::Value::as_array).into_iter().flatten();
     let wrong = checks.filter(|check| check["wrong"].as_u64() > Some(0)).count() as u64;
-    if wrong > 0 && report.findings.verdict == Verdict::Ok {
-        line.push_str(&format!(", but {} wrong", plural(wrong, "check is", "checks are")));
+    if wrong > 0 && is_ok {
+        caveats.push(format!("{} wrong", plural(wrong, "check is", "checks are")));
     }
     let cores = report.environment.cores.unwrap_or(1) as f64;
     if let Some(other) = report.own.other_cpu_percent.filter(|other| *other > OTHER_MOST * 100.0 * cores) {
-        line.push_str(&format!(", but other work took {other:.0} % of a core"));
+        caveats.push(format!("other work took {other:.0} % of a core"));
     }
-    line
+    caveats
 }
 
 /// How many seats had no holder at the end: their leases ended before a renewal came through.
@@ -113,8 +130,8 @@ fn findings(report: &Report, remarks: &[String]) -> String {
         count(sum(|op| op.dropped)),
         plural(report.faults.len() as u64, "fault", "faults"),
     );
-    for slo in &report.slos {
-        lines.push_str(&format!("\n{slo}"));
+    for judged in &report.slos {
+        lines.push_str(&format!("\n{}", slo::result_line(judged, &report.measurements)));
     }
     for remark in remarks {
         lines.push_str(&format!("\n{remark}"));

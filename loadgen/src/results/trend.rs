@@ -124,11 +124,27 @@ impl Trend {
     pub fn fails(&self) -> bool {
         matches!(self.finding, Finding::Rising | Finding::Unmeasured)
     }
+
+    /// The growth as a share of its limit; `None` when unmeasured.
+    pub(crate) fn share_of_limit(&self) -> Option<f64> {
+        Some(self.slope? / self.limit?)
+    }
+
+    /// What the slope adds in the watched time, and what the limit allows: `12.0 MB in 30m, of 32.0 MB allowed`.
+    pub(crate) fn growth_in_words(&self) -> Option<String> {
+        let hours = Duration::from_nanos(self.watched_ns).as_secs_f64() / 3600.0;
+        let [grown, allowed] = [self.slope?, self.limit?].map(|per_hour| shown(self.unit, per_hour * hours));
+        Some(format!("{grown} in {}, of {allowed} allowed", self.watched()))
+    }
+
+    fn watched(&self) -> String {
+        duration::format(Duration::from_secs(self.watched_ns / 1_000_000_000))
+    }
 }
 
 impl fmt::Display for Trend {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let watched = duration::format(Duration::from_secs(self.watched_ns / 1_000_000_000));
+        let watched = self.watched();
         let slopes = [self.slope, self.low, self.high, self.limit];
         let [Some(slope), Some(low), Some(high), Some(limit)] = slopes else {
             let points = plural(self.points, "point", "points");
@@ -152,7 +168,7 @@ fn shown(unit: Unit, value: f64) -> String {
     match unit {
         Unit::Bytes => format!("{sign}{}", bytes(magnitude as u64)),
         Unit::Ns => format!("{sign}{}", time(magnitude as u64)),
-        Unit::Count => format!("{value:.1}"),
+        Unit::Count => format!("{}", (value * 10.0).round() / 10.0 + 0.0),
     }
 }
 

@@ -219,5 +219,6 @@ fn remark(report: &Report, name: &str) -> Option<String> {
     let [p50, p99] = [op.latency_ok.corrected.p50_ns, op.latency_ok.corrected.p99_ns].map(|ns| known(ns.map(time)));
     let [own, brokers] = [phase.generator_cpu_percent, phase.brokers_cpu_percent].map(|cpu| known(cpu.map(percent)));
     let rate = per_second(op.arrivals.ok, took);
-    Some(format!("{name}: {rate}, p50 {p50}, p99 {p99}; CPU of the client {own}, of the brokers {brokers}"))
+    let unanswered = op.arrivals.unanswered_suffix();
+    Some(format!("{name}: {rate}, p50 {p50}, p99 {p99}{unanswered}; CPU of the client {own}, of the brokers {brokers}"))
 }

@@ -12,7 +12,7 @@ use browser::Browser;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const RUNS: [&str; 3] = ["fleet", "mix", "size"];
+const RUNS: [&str; 5] = ["fleet", "mix", "size", "soak", "outage"];
 
 const OPEN_ALL: &str = "document.querySelectorAll('details').forEach((details) => { details.open = true; })";
 
@@ -49,6 +49,13 @@ async fn text_of(browser: &Browser, report: &Value) -> String {
 fn assert_contains(text: &str, parts: &[&str]) {
     for part in parts {
         assert!(text.contains(part), "{part} is not in\n{text}");
+    }
+}
+
+#[track_caller]
+fn assert_lacks(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(!text.contains(part), "{part} is in\n{text}");
     }
 }
 
@@ -96,8 +103,9 @@ async fn page_shows_the_figures_of_its_report() {
 async fn page_has_no_errors_fits_the_screen_and_is_accessible() {
     let browser = Browser::start().await;
     let axe = include_str!("axe.min.js");
-    for name in RUNS {
-        let (_dir, page) = render(&[run(name)]);
+    let alone = RUNS.map(|name| (name, vec![run(name)]));
+    for (name, reports) in alone.into_iter().chain([("trend", vec![run("fleet"), run("fleet"), run("outage")])]) {
+        let (_dir, page) = render(&reports);
         for (width, scheme) in [(320, "light"), (1280, "dark"), (3840, "light")] {
             browser.open(&page, width, scheme).await;
             browser.run(OPEN_ALL).await;
@@ -121,7 +129,7 @@ async fn missed_service_level_is_not_green() {
     let browser = Browser::start().await;
     let (_dir, page) = render(&[run("fleet")]);
     browser.open(&page, 1280, "light").await;
-    let levels = "return [...document.querySelectorAll('section')][0].querySelectorAll('tbody tr').values()\
+    let levels = "return document.querySelectorAll('#levels tbody tr').values()\
                   .map((row) => [row.lastChild.innerText, row.querySelector('.good') !== null]).toArray()";
     let expected = json!([["✓ kept", true], ["✗ missed", false], ["✗ missed: not measured", false]]);
     assert_eq!(browser.run(levels).await, expected);
@@ -131,7 +139,7 @@ async fn missed_service_level_is_not_green() {
 
 #[tokio::test]
 #[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
-async fn missing_measurement_is_named_and_not_drawn() {
+async fn missing_measurement_is_hidden() {
     let browser = Browser::start().await;
     let mut report = read(&run("fleet"));
     // An earlier version wrote it, about brokers on other machines.
@@ -140,8 +148,9 @@ async fn missing_measurement_is_named_and_not_drawn() {
     }
     report["servers"] = json!([]);
     report["own"]["other_cpu_percent"] = Value::Null;
-    let parts = ["The brokers ran on other machines", "Other work on this machine was not measured", "Not recorded."];
-    assert_contains(&text_of(&browser, &report).await, &parts);
+    let text = text_of(&browser, &report).await;
+    assert_contains(&text, &["Other work on this machine was not measured"]);
+    assert_lacks(&text, &["What fills up first", "Seats held", "Room", "not known", "not searched"]);
     assert_eq!(browser.run("return document.querySelector('[data-of=seats]')").await, Value::Null);
 }
 
@@ -155,7 +164,9 @@ async fn size_page_claims_only_what_was_proved() {
         report
     };
     let at_least = changed(|report| report["params"]["sizing"]["answer"] = json!("at_least"));
-    assert_contains(&text_of(&browser, &at_least).await, &["Seats\nat least ", "Room\nnot known"]);
+    let text = text_of(&browser, &at_least).await;
+    assert_contains(&text, &["Seats\nat least "]);
+    assert_lacks(&text, &["Room\n"]);
 
     // The stored run has wrong answers.
     let parts = ["3 answers were wrong, so do not plan with these figures.", "3 × epochs_reused"];
@@ -165,8 +176,9 @@ async fn size_page_claims_only_what_was_proved() {
         report["params"]["sizing"]["answer"] = json!("none");
         (report["anomalies"]["epochs_reused"], report["anomalies"]["ops_unsettled"]) = (json!(0), json!(1));
     });
-    let parts = ["Seats\n–", "Room\nnot known", "Wrong\n✓ 0", "1 operation or final check got no answer"];
-    assert_contains(&text_of(&browser, &overloaded).await, &parts);
+    let text = text_of(&browser, &overloaded).await;
+    assert_contains(&text, &["Wrong\n✓ 0", "1 operation or final check got no answer"]);
+    assert_lacks(&text, &["Seats\n–", "Seats\nat least", "Room\n", "renewed every"]);
 
     let slow_after_loss = changed(|report| {
         let steps = report["params"]["sizing"]["steps"].as_array_mut().unwrap();
@@ -218,4 +230,67 @@ async fn arrow_keys_read_a_chart() {
     let p99 = time(&second["renew"]["p99_ns"]).unwrap();
     let shown = browser.run(shown).await;
     assert_eq!((&shown[0], &shown[2]), (&json!("3,000"), &json!(p99)));
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
+async fn page_leads_with_what_its_load_measured() {
+    let browser = Browser::start().await;
+    for (name, expected) in [
+        ("fleet", ["Percentiles", "Over time"]),
+        ("size", ["How far it goes", "What fills up first"]),
+        ("soak", ["Growth", "Percentiles"]),
+    ] {
+        let (_dir, page) = render(&[run(name)]);
+        browser.open(&page, 1280, "light").await;
+        let titles = "return [...document.querySelectorAll('h2')].slice(0, 2).map((title) => title.innerText)";
+        assert_eq!(browser.run(titles).await, json!(expected), "{name}");
+    }
+    let headline = browser.run("return document.querySelector('h1').innerText").await;
+    assert_contains(headline.as_str().unwrap(), &["n1 consumers grew by "]);
+}
+
+/// In the stored run, the broker was stopped for nine seconds.
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
+async fn page_of_an_outage_counts_the_unanswered_and_praises_no_latency() {
+    let browser = Browser::start().await;
+    let text = text_of(&browser, &read(&run("outage"))).await;
+    let parts = [
+        "held at the end, after 63 leases had ended: 140 of 520 renewals got no answer",
+        "Renewal p99\nno answer",
+        "ignores that 140 got no answer",
+        "Operations that ended without an answer",
+    ];
+    assert_contains(&text, &parts);
+    assert_lacks(&text, &["99 of 100", "or less", "Room\n"]);
+}
+
+#[tokio::test]
+#[cfg_attr(not(feature = "browser"), ignore = "needs Chromium: add `--features loadgen/browser`")]
+async fn trend_names_the_figures_of_the_last_run_that_left_their_noise() {
+    let dir = tempfile::tempdir().unwrap();
+    let of_day = |day: u32| {
+        let mut report = read(&run("outage"));
+        report["started_at"] = json!(format!("2027-01-0{day}T02:00:00Z"));
+        // Only the last run keeps its outage.
+        if day < 4 {
+            report["faults"] = json!([]);
+            for op in report["ops"].as_object_mut().unwrap().values_mut() {
+                op["scheduled"] = json!(op["ok"].as_u64().unwrap() + op["refused"].as_u64().unwrap());
+            }
+        }
+        let path = dir.path().join(format!("{day}.json"));
+        std::fs::write(&path, report.to_string()).unwrap();
+        path
+    };
+    let (_dir, page) = render(&[4, 1, 2, 3].map(of_day));
+    let browser = Browser::start().await;
+    browser.open(&page, 1280, "light").await;
+    assert_eq!(browser.console().await, json!([]));
+    let text = browser.run("return document.body.innerText").await;
+    let parts = ["The last of 4 runs is worse in operations without an answer, ", "\tno answer\t\t✗ worse"];
+    assert_contains(text.as_str().unwrap(), &parts);
+    let drawn = "return document.querySelectorAll('.chart canvas').length";
+    assert!(browser.run(drawn).await.as_u64() > Some(4));
 }

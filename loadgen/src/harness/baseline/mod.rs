@@ -125,7 +125,8 @@ pub(crate) fn remarks(report: &Report) -> Vec<String> {
 }
 
 fn remark(report: &Report, op: &str, entry: &Value) -> Option<String> {
-    let own = &report.measurements.ops.get(op)?.latency_ok.service;
+    let operation = report.measurements.ops.get(op)?;
+    let own = &operation.latency_ok.service;
     let Some(own) = own.p50_ns else {
         return Some(format!("{op}: no ratio to floor: only {} were answered with ok", count(own.count)));
     };
@@ -135,12 +136,13 @@ fn remark(report: &Report, op: &str, entry: &Value) -> Option<String> {
     let connections = number("connections")?;
     let in_flight = count(number("in_flight")?);
     Some(format!(
-        "{op}: ratio to floor {:.2} (p50 {}; raw {} {burst} {in_flight} over {connections}: {}, {})",
+        "{op}: ratio to floor {:.2} (p50 {}; raw {} {burst} {in_flight} over {connections}: {}, {}){}",
         own as f64 / raw as f64,
         time(own),
         entry.get("request")?.as_str()?,
         time(raw),
         per_second(number("ok")?, number("took_ns")?),
+        operation.arrivals.unanswered_suffix(),
     ))
 }
 
@@ -159,7 +161,8 @@ mod tests {
         (0..46_000).for_each(|_| latency.record(Duration::from_micros(150)));
         let entry = entry(&load, &Measured { latency, took: EACH });
         report.params.insert("floor".into(), json!({ "release": entry, "renew": entry, "never": entry }));
-        let line = "renew: ratio to floor 3.00 (p50 450 us; raw cas in bursts of 100 over 1: 150 us, 23,000/s)";
+        let line = "renew: ratio to floor 3.00 (p50 450 us; raw cas in bursts of 100 over 1: 150 us, 23,000/s); \
+                    98 of 6,001 got no answer";
         assert_eq!(remarks(&report), ["release: no ratio to floor: only 0 were answered with ok", line]);
         report.params.clear();
         assert_eq!(remarks(&report), [] as [&str; 0]);

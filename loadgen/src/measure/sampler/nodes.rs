@@ -15,6 +15,12 @@ impl Sampler {
         self.state.lock().nodes.entry(name.to_owned()).or_default().set_pid(pid, at);
     }
 
+    /// The process of a node; `None` while it has none.
+    #[cfg(feature = "rollout")]
+    pub(crate) fn node_pid(&self, name: &str) -> Option<u32> {
+        self.state.lock().nodes.get(name)?.pid
+    }
+
     /// The most resident memory that one node had in a sample, without its children.
     #[cfg(feature = "rollout")]
     pub(crate) fn node_rss_bytes_max(&self) -> Option<u64> {

@@ -20,38 +20,17 @@ const OTHER_WORK: f64 = 20.0;
 const CROWDED: f64 = 0.25;
 
 /// How many faults may have changed the figures. `loadgen size` kills a broker only after it has measured them.
-pub(super) fn faults(report: &Report) -> u64 {
+pub(crate) fn faults(report: &Report) -> u64 {
     let is_size = report.params.contains_key("sizing");
     report.faults.iter().filter(|fault| !is_size || fault.kind != "kill").count() as u64
 }
 
 /// Reasons why a difference between the figures may not come from the build.
 pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
-    let mut all = Vec::new();
-    let mut differ = |what: &str, was: String, is: String| {
-        if was != is {
-            all.push(format!("{what}: {was} before, {is} after"));
-        }
-    };
-    let known = |value: Option<&Value>| match value {
-        None | Some(Value::Null) => "unknown".to_owned(),
-        Some(Value::String(text)) => text.clone(),
-        Some(value) => value.to_string(),
-    };
-    let settings = |report: &Report| {
-        let environment = serde_json::to_value(&report.environment).expect("a report always serialises");
-        let all = environment.as_object().cloned().unwrap_or_default().into_iter().chain(report.params.clone());
-        let all = all.chain([("seed".to_owned(), report.seed.into())]);
-        all.filter(|(name, _)| CAME_TO.split(' ').all(|result| result != name)).collect::<BTreeMap<String, Value>>()
-    };
-    let [was, is] = [before, after].map(settings);
-    for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
-        differ(name, known(was.get(name)), known(is.get(name)));
-    }
+    let mut all = differing_settings(before, after);
     // A search reports latencies at the size that it found, so both runs need the same size.
-    let [was, is] =
-        [before, after].map(|report| known(report.params.get("sizing").and_then(|sizing| sizing.get("seats"))));
-    differ("seats that held", was, is);
+    let seats = [before, after].map(|report| report.params.get("sizing").and_then(|sizing| sizing.get("seats")));
+    all.extend(difference("seats that held", seats));
     let was = before.own.other_cpu_percent;
     let is = after.own.other_cpu_percent;
     let alike = match (was, is) {
@@ -65,23 +44,50 @@ pub(super) fn differing(before: &Report, after: &Report) -> Vec<String> {
         all.push(format!("other work on the machine: {}{of_a_core} before, {} after", shown(was), shown(is)));
     }
     for (which, report) in [("earlier", before), ("later", after)] {
-        let stalls = &report.own.stalls;
-        let share = report.environment.cores.map(|cores| cores as f64 * 100.0 * CROWDED);
-        let crowded = report.own.other_cpu_percent.zip(share).filter(|(other, share)| other > share);
-        let wrong = [
-            (report.interrupted, "was interrupted".to_owned()),
-            (report.duration_ns == 0, "measured nothing".to_owned()),
-            (faults(report) > 0, format!("had {}", plural(faults(report), "fault", "faults"))),
-            (
-                crowded.is_some(),
-                format!("shared its machine with work that took {} of a core", percent(crowded.map_or(0.0, |c| c.0))),
-            ),
-            (stalls.count > 0, format!("stood still itself for {}, which is in its latencies", time(stalls.total_ns))),
-        ];
-        all.extend(wrong.into_iter().filter(|(is_so, _)| *is_so).map(|(_, what)| format!("the {which} run {what}")));
+        all.extend(disturbances(report).into_iter().map(|what| format!("the {which} run {what}")));
     }
     if before.findings.verdict == Verdict::Failed {
         all.push("the earlier run failed: it is no measure of another".to_owned());
     }
     all
+}
+
+/// The differences in the parameters, the seed and the environment.
+pub(crate) fn differing_settings(before: &Report, after: &Report) -> Vec<String> {
+    let settings = |report: &Report| {
+        let environment = serde_json::to_value(&report.environment).expect("a report always serialises");
+        let all = environment.as_object().cloned().unwrap_or_default().into_iter().chain(report.params.clone());
+        let all = all.chain([("seed".to_owned(), report.seed.into())]);
+        all.filter(|(name, _)| CAME_TO.split(' ').all(|result| result != name)).collect::<BTreeMap<String, Value>>()
+    };
+    let [was, is] = [before, after].map(settings);
+    let names: BTreeSet<&String> = was.keys().chain(is.keys()).collect();
+    names.into_iter().filter_map(|name| difference(name, [was.get(name), is.get(name)])).collect()
+}
+
+fn difference(what: &str, values: [Option<&Value>; 2]) -> Option<String> {
+    let [was, is] = values.map(|value| match value {
+        None | Some(Value::Null) => "unknown".to_owned(),
+        Some(Value::String(text)) => text.clone(),
+        Some(value) => value.to_string(),
+    });
+    (was != is).then(|| format!("{what}: {was} before, {is} after"))
+}
+
+/// What has changed the figures of one run. Each reads on from "the run".
+pub(crate) fn disturbances(report: &Report) -> Vec<String> {
+    let stalls = &report.own.stalls;
+    let share = report.environment.cores.map(|cores| cores as f64 * 100.0 * CROWDED);
+    let crowded = report.own.other_cpu_percent.zip(share).filter(|(other, share)| other > share);
+    let all = [
+        (report.interrupted, "was interrupted".to_owned()),
+        (report.duration_ns == 0, "measured nothing".to_owned()),
+        (faults(report) > 0, format!("had {}", plural(faults(report), "fault", "faults"))),
+        (
+            crowded.is_some(),
+            format!("shared its machine with work that took {} of a core", percent(crowded.map_or(0.0, |c| c.0))),
+        ),
+        (stalls.count > 0, format!("stood still itself for {}, which is in its latencies", time(stalls.total_ns))),
+    ];
+    all.into_iter().filter_map(|(is_so, what)| is_so.then_some(what)).collect()
 }

@@ -6,26 +6,25 @@
 //! When environments, parameters or seeds differ, the outcome is only advice: neither a pass nor a failure. The same holds when
 //! no latency could be compared and nothing else is worse. A run without results is a failure.
 
-mod conditions;
+pub(crate) mod conditions;
+mod output;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use clap::Args;
-use coordproto::terminal::line;
+use clap::{Args, ValueEnum};
 
 use crate::measure::stats::{Draw, Sure};
 use crate::results::report::{Operation, Report, TimeBlock};
-use crate::results::table::table;
 use crate::support::console::{fail, print};
 use crate::support::exit::Exit;
 use crate::support::units::{count, time};
 
 /// A ratio above its threshold is worse, and below the inverse better. Two runs of one build on one machine differ by this much:
 /// through the choice of leader, the file layout, and other load.
-const MEDIAN: f64 = 1.15;
-const TAIL: f64 = 1.3;
-const REQUESTS: f64 = 1.05;
+pub(crate) const MEDIAN: f64 = 1.15;
+pub(crate) const TAIL: f64 = 1.3;
+pub(crate) const REQUESTS: f64 = 1.05;
 
 /// The fewest values beyond a percentile for a comparison.
 const BEYOND: u64 = 10;
@@ -41,8 +40,9 @@ Exit codes:
   3  something is worse, or missing
   4  the two cannot be compared: what was found is advice
 
-Example:
-  loadgen compare before/ after/";
+Examples:
+  loadgen compare before/ after/
+  loadgen compare before/ after/ --output markdown";
 
 /// Compares a report with an earlier one: what got slower, what costs more, what is missing.
 #[derive(Debug, Args)]
@@ -54,13 +54,27 @@ pub(crate) struct CompareArgs {
     /// The later run.
     #[arg(value_name = "AFTER")]
     pub after: PathBuf,
+    /// Output on stdout: text for a terminal, JSON for a script, or Markdown for the page of a CI job.
+    #[arg(long, value_name = "text|json|markdown", value_enum, hide_possible_values = true, default_value_t = Format::Text)]
+    output: Format,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Format {
+    Text,
+    Json,
+    Markdown,
 }
 
 /// Runs `loadgen compare`.
 pub(crate) fn command(args: &CompareArgs) -> Result<Exit, Exit> {
     let load = |path: &Path| Report::read(path).map_err(|error| fail(Exit::Usage, error));
     let found = Comparison::of(&load(&args.before)?, &load(&args.after)?);
-    print(&found.render())?;
+    print(&match args.output {
+        Format::Text => found.render(),
+        Format::Json => found.json(),
+        Format::Markdown => found.markdown(),
+    })?;
     Ok(found.exit())
 }
 
@@ -113,17 +127,44 @@ pub(crate) struct Row {
     /// The figure's name.
     pub figure: String,
     /// The earlier value.
-    pub before: String,
+    pub before: Amount,
     /// The later value.
-    pub after: String,
+    pub after: Amount,
     /// The ratio and its interval; `None` for an exact figure.
     pub ratio: Option<[f64; 3]>,
     /// The result.
     pub finding: Finding,
 }
 
+/// The value of a figure in one run.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Amount {
+    /// A latency is in nanoseconds. `None` if the run lacks the figure.
+    pub number: Option<f64>,
+    /// The same for a person.
+    pub text: String,
+}
+
+impl Amount {
+    fn count(number: u64) -> Amount {
+        Amount { number: Some(number as f64), text: count(number) }
+    }
+
+    fn requests(mean: f64) -> Amount {
+        Amount { number: Some(mean), text: format!("{mean:.3}") }
+    }
+
+    fn latency(ns: u64) -> Amount {
+        Amount { number: Some(ns as f64), text: time(ns) }
+    }
+
+    fn missing(text: impl Into<String>) -> Amount {
+        Amount { number: None, text: text.into() }
+    }
+}
+
 impl Row {
-    fn new(of: &str, figure: &str, [before, after]: [String; 2], finding: Finding) -> Row {
+    fn new(of: &str, figure: &str, [before, after]: [Amount; 2], finding: Finding) -> Row {
         Row { of: of.to_owned(), figure: figure.to_owned(), before, after, ratio: None, finding }
     }
 }
@@ -136,6 +177,8 @@ pub(crate) struct Comparison {
     pub remarks: Vec<String>,
     /// Every compared figure.
     pub rows: Vec<Row>,
+    /// The operations without an answer in the earlier and in the later run. No compared latency has them.
+    pub unanswered: [u64; 2],
 }
 
 /// The compared latencies. Refusals and ok answers take different requests, so each is compared with its own kind. When three of
@@ -156,13 +199,20 @@ struct Pending {
 
 impl Comparison {
     pub(crate) fn of(before: &Report, after: &Report) -> Comparison {
-        let mut found = Comparison { only_advice: conditions::differing(before, after), ..Comparison::default() };
+        let mut found = Comparison {
+            only_advice: conditions::differing(before, after),
+            unanswered: [before, after].map(|report| report.measurements.unanswered()),
+            ..Comparison::default()
+        };
         found.anomalies(before, after);
         let mut pending = Vec::new();
         let calm = conditions::faults(before) + conditions::faults(after) == 0;
         for (name, op) in before.measurements.ops.iter().filter(|(_, op)| op.arrivals.scheduled > 0) {
             match after.measurements.ops.get(name).filter(|op| op.arrivals.scheduled > 0) {
-                None => found.exact(name, "operations", op.arrivals.scheduled, "missing", Finding::Worse),
+                None => {
+                    let values = [Amount::count(op.arrivals.scheduled), Amount::missing("missing")];
+                    found.rows.push(Row::new(name, "operations", values, Finding::Worse));
+                }
                 Some(now) => {
                     found.counts(name, op, now, calm);
                     pending.extend(found.requests(name, [op, now], [before, after]));
@@ -204,58 +254,15 @@ impl Comparison {
         self.rows.iter().filter(|row| row.finding == Finding::Worse)
     }
 
-    /// The result in one sentence.
-    fn sentence(&self) -> String {
-        let worse: Vec<String> =
-            self.worse().map(|row| format!("{} {} ({}, then {})", row.of, row.figure, row.before, row.after)).collect();
-        let found = match worse.is_empty() {
-            true => "nothing is worse".to_owned(),
-            false => format!("the later run is worse in {}", worse.join(", ")),
-        };
-        match self.only_advice.is_empty() {
-            true => format!("Comparison: {found}."),
-            false => format!("Comparison: {found}, but this is only advice, neither a pass nor a failure."),
-        }
-    }
-
-    /// The sentence, and why it is only advice.
-    pub(crate) fn summary(&self) -> String {
-        let why = self.only_advice.iter().map(|why| format!("advice only: {}\n", line(why)));
-        format!("{}\n{}", line(&self.sentence()), why.collect::<String>())
-    }
-
-    /// The text for a person.
-    pub(crate) fn render(&self) -> String {
-        let mut text = self.summary();
-        self.remarks.iter().for_each(|remark| text.push_str(&format!("not compared: {}\n", line(remark))));
-        let rows = self.rows.iter().map(|row| {
-            let [ratio, between] = row.ratio.map_or_else(
-                || ["-".to_owned(), "exact".to_owned()],
-                |[ratio, low, high]| [format!("{ratio:.2}"), format!("{low:.2} to {high:.2}")],
-            );
-            let of = row.of.clone();
-            let figure = row.figure.clone();
-            let finding = row.finding.name().to_owned();
-            vec![of, figure, row.before.clone(), row.after.clone(), ratio, between, finding]
-        });
-        let header = ["", "figure", "before", "after", "ratio", "interval", "result"];
-        text.push_str(&format!("\n{}\n", table(header.iter(), rows)));
-        text.push_str(&format!(
-            "\nWorse: the whole interval lies above {MEDIAN} (p50), {TAIL} (p99), {REQUESTS} (requests that vary); \
-             exact figures: any increase.\n"
-        ));
-        text
-    }
-
-    fn exact(&mut self, of: &str, figure: &str, before: u64, after: impl ToString, finding: Finding) {
-        self.rows.push(Row::new(of, figure, [count(before), after.to_string()], finding));
+    fn exact(&mut self, of: &str, figure: &str, before: u64, after: u64) {
+        self.rows.push(Row::new(of, figure, [before, after].map(Amount::count), Finding::exact(before, after)));
     }
 
     fn anomalies(&mut self, before: &Report, after: &Report) {
         let was = before.findings.anomalies.each();
         let is = after.findings.anomalies.each();
         for ((name, was), is) in was.into_iter().zip(is.into_values()).filter(|((_, was), is)| was + is > 0) {
-            self.exact("anomalies", &name, was, count(is), Finding::exact(was, is));
+            self.exact("anomalies", &name, was, is);
         }
     }
 
@@ -265,7 +272,7 @@ impl Comparison {
         let unknown = ("unknown", was.unknown, is.unknown);
         let counts = [("errors", was.errors, is.errors), ("dropped", was.dropped, is.dropped)];
         for (figure, was, is) in counts.into_iter().chain(calm.then_some(unknown)).filter(|(_, was, is)| was + is > 0) {
-            self.exact(name, figure, was, count(is), Finding::exact(was, is));
+            self.exact(name, figure, was, is);
         }
     }
 
@@ -273,10 +280,9 @@ impl Comparison {
         let figure = "requests";
         let [was, is] = ops.map(|op| op.requests_per_op);
         let was = was?;
-        let text = |value: f64| format!("{value:.3}");
-        let row = |after, finding| Row::new(name, figure, [text(was), after], finding);
+        let row = |after, finding| Row::new(name, figure, [Amount::requests(was), after], finding);
         let Some(is) = is.filter(|is| is.is_finite()) else {
-            self.rows.push(row("none".to_owned(), Finding::Worse));
+            self.rows.push(row(Amount::missing("none"), Finding::Worse));
             return None;
         };
         let each =
@@ -289,12 +295,12 @@ impl Comparison {
         // change of leader add requests by chance.
         if was.fract() == 0.0 && is.fract() == 0.0 {
             let finding = Finding::exact((was * 1000.0).round() as u64, (is * 1000.0).round() as u64);
-            self.rows.push(row(text(is), finding));
+            self.rows.push(row(Amount::requests(is), finding));
             return None;
         }
         let of = |side: usize| Sure::of(&draws(ops[side], reports[side], each(ops[side])), &mean);
         let sure = self.enough(name, figure, ops).then(|| Some([of(0)?, of(1)?]))??;
-        Some(Pending { row: row(text(is), Finding::CannotTell), threshold: REQUESTS, sure })
+        Some(Pending { row: row(Amount::requests(is), Finding::CannotTell), threshold: REQUESTS, sure })
     }
 
     fn latency(
@@ -310,7 +316,7 @@ impl Comparison {
             return None;
         }
         if is == 0 && !quantile.of_refusals {
-            let values = [format!("of {}", count(was)), "none".to_owned()];
+            let values = [Amount::missing(format!("of {}", count(was))), Amount::missing("none")];
             self.rows.push(Row::new(name, figure, values, Finding::Worse));
             return None;
         }
@@ -344,7 +350,7 @@ impl Comparison {
         let of = |side: usize| {
             let draws = draws(ops[side], reports[side], each(ops[side]));
             let whole = at(&draws.iter().map(|draw| &draw.weights[..]).collect::<Vec<_>>())?;
-            Some((Sure::of(&draws, &at)?, time((whole * 1000.0) as u64)))
+            Some((Sure::of(&draws, &at)?, Amount::latency((whole * 1000.0) as u64)))
         };
         let (was, before) = of(0)?;
         let (is, after) = of(1)?;
@@ -409,4 +415,4 @@ fn draws(op: &Operation, report: &Report, weights: Vec<Vec<f64>>) -> Vec<Draw> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

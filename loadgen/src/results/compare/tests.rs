@@ -13,7 +13,7 @@ const S: Duration = Duration::from_secs(1);
 
 /// A run of forty seconds with 100 renewals and 20 claims a second. A renewal takes 1 ms or more, times `slower`, with noise from
 /// `seed`. A claim takes about five requests.
-fn run(seed: u64, slower: f64) -> Report {
+pub(crate) fn run(seed: u64, slower: f64) -> Report {
     let env = Env::seeded(seed);
     let origin = env.now();
     let mut recorder = Recorder::new(origin);
@@ -62,6 +62,43 @@ fn what_got_slower_is_named_and_what_got_faster_too() {
         let found = Comparison::of(&is, &was);
         assert_eq!((found.exit(), finding(&found, "renew", "p50")), (Exit::Ok, Finding::Better), "{}", found.render());
     }
+}
+
+#[test]
+fn json_has_the_result_and_each_figure_as_a_number() {
+    let json = |found: Comparison| serde_json::from_str::<serde_json::Value>(&found.json()).unwrap();
+    let worse = json(Comparison::of(&run(0, 1.0), &run(1, 1.6)));
+    let rows = worse["rows"].as_array().unwrap();
+    let p50 = rows.iter().find(|row| row["operation"] == "renew" && row["figure"] == "p50").unwrap();
+    let number = |name: &str| p50[name].as_f64().unwrap();
+    assert!(worse["result"] == "worse" && p50["result"] == "worse", "{worse}");
+    assert!((1e6..2e6).contains(&number("before")), "nanoseconds: {p50}");
+    assert!((number("after") / number("before") - number("ratio")).abs() < 1e-6, "{p50}");
+    assert!(MEDIAN < number("ratio_low") && number("ratio") < number("ratio_high"), "{p50}");
+    assert_eq!(json(Comparison::of(&run(0, 1.0), &run(1, 1.0)))["result"], "ok");
+    assert_eq!(json(Comparison::of(&run(0, 1.0), &full(Anomalies::default())))["result"], "advice");
+}
+
+#[test]
+fn markdown_has_the_changes_first_and_escapes_the_texts_of_a_report() {
+    let mut later = run(1, 1.6);
+    later.environment.kernel = Some("a|b\n<img>".to_owned());
+    let text = Comparison::of(&run(0, 1.0), &later).markdown();
+    let (shown, folded) = text.split_once("<details>").unwrap();
+    assert!(shown.starts_with("**Comparison: the later run is worse in claim p50 ("), "{text}");
+    assert!(
+        shown.contains("\n- advice only: kernel: 6.18.44 before, a\\|b\\\\n\\<img\\> after\n\n| operation |"),
+        "{text}"
+    );
+    assert!(shown.contains("\n| renew | p50 | ") && !shown.contains("| same |"), "{text}");
+    assert!(folded.contains("\n| renew | requests | 1.000 | 1.000 | - | exact | same |\n"), "{text}");
+}
+
+/// A run with a fault has no row for its unknown answers.
+#[test]
+fn sentence_states_the_unanswered() {
+    let summary = Comparison::of(&run(0, 1.0), &full(Anomalies::default())).summary();
+    assert!(summary.lines().next().unwrap().ends_with(". Operations without an answer: 0, then 98."), "{summary}");
 }
 
 #[test]

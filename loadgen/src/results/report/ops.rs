@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::measure::histogram::{Percentile, Percentiles, nanos};
 use crate::measure::recorder::{Counts, Latency, Outcome, Snapshot};
 use crate::measure::timeline::{Interval, SeriesOp, TimeBlock};
+use crate::support::units::count;
 
 /// The measurements of all operations.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -145,6 +146,37 @@ impl Measurements {
             series: points.into_iter().map(|(t_ns, ops)| SeriesPoint { t_ns, ops }).collect(),
             block_ns: nanos(width),
         }
+    }
+
+    /// The operations of all kinds that got no answer.
+    pub(crate) fn unanswered(&self) -> u64 {
+        self.ops.values().map(|op| op.arrivals.unanswered()).sum()
+    }
+
+    /// `120 of 1,200 operations got no answer`; `None` if all got one.
+    pub(crate) fn unanswered_in_words(&self) -> Option<String> {
+        let scheduled = self.ops.values().map(|op| op.arrivals.scheduled).sum();
+        let unanswered = self.unanswered();
+        (unanswered > 0).then(|| format!("{} of {} operations got no answer", count(unanswered), count(scheduled)))
+    }
+}
+
+impl Arrivals {
+    /// Operations without a yes or a no: unknown, failed in the generator, dropped, or still in flight. No latency of answers
+    /// has them.
+    pub(crate) fn unanswered(&self) -> u64 {
+        self.scheduled.saturating_sub(self.ok + self.refused)
+    }
+
+    /// `120 of 360 got no answer`; `None` if all got one.
+    pub(crate) fn unanswered_in_words(&self) -> Option<String> {
+        let unanswered = self.unanswered();
+        (unanswered > 0).then(|| format!("{} of {} got no answer", count(unanswered), count(self.scheduled)))
+    }
+
+    /// The same as the end of a line that states a latency; empty if all got an answer.
+    pub(crate) fn unanswered_suffix(&self) -> String {
+        self.unanswered_in_words().map_or_else(String::new, |words| format!("; {words}"))
     }
 }
 

@@ -204,6 +204,22 @@ fn a_report_is_replaced_whole_and_read_back_the_same() {
 }
 
 #[test]
+fn distribution_file_counts_the_unanswered_and_has_no_row_without_an_answer() {
+    let mut recorder = recorded();
+    let lost = recorder.declare("lost");
+    drop(lost.arrival(recorder.origin() + S * 6));
+    let dir = tempfile::tempdir().unwrap();
+    write_distributions(dir.path(), &recorder.snapshot()).unwrap();
+    for ending in ["hgrm", "service.hgrm"] {
+        let file = |name: &str| std::fs::read_to_string(dir.path().join(format!("{name}.{ending}"))).unwrap();
+        assert!(file("renew").ends_with("]\n# renew: 98 of 6,001 got no answer, and are missing above\n"));
+        assert!(file("claim").ends_with("]\n"), "every claim got an answer");
+        assert_eq!(file("release"), "# release: no operation was measured\n");
+        assert_eq!(file("lost"), "# lost: 1 of 1 got no answer\n");
+    }
+}
+
+#[test]
 fn a_distribution_is_read_as_it_was_written_and_no_other_way() {
     let read = |text: &str| serde_json::from_value::<Distribution>(text.into());
     for text in ["", "1:1", "127:3 131:9"] {

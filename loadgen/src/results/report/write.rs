@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use coordproto::terminal::{self, line};
 
-use super::Report;
+use super::{Arrivals, Report};
 use crate::measure::recorder::{Outcome, Snapshot};
 use crate::results::hgrm;
 
@@ -85,8 +85,11 @@ pub fn write_distributions(dir: &Path, snapshot: &[Snapshot]) -> Result<(), File
         let latency = op.measured.latency(&[Outcome::Ok, Outcome::Refused]);
         // File names are unique, because operation names have no hyphens.
         let name = op.name.replace('/', "-");
-        whole(dir, &format!("{name}.hgrm"), hgrm::text(&latency.corrected).as_bytes())?;
-        whole(dir, &format!("{name}.service.hgrm"), hgrm::text(&latency.service).as_bytes())?;
+        let unanswered = Arrivals::from(op.measured.counts).unanswered_in_words();
+        for (ending, answers) in [("hgrm", &latency.corrected), ("service.hgrm", &latency.service)] {
+            let text = hgrm::file(op.name, answers, unanswered.as_deref());
+            whole(dir, &format!("{name}.{ending}"), text.as_bytes())?;
+        }
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::support::units::{count, plural, time};
 
 const LINES: usize = 20;
 
-/// The most operations with a row. Those with the most answers come first.
+/// The most operations with a row. The most frequent ones come first.
 const OPERATIONS: usize = 8;
 
 /// The summary of `report`, with the scenario's remarks below the verdict.
@@ -29,7 +29,7 @@ pub(crate) fn summary(report: &Report, remarks: &[String], style: &Style) -> Str
         lines.push(format!("and {}", plural(more as u64, "more line", "more lines")));
     }
     let mut operations: Vec<_> = met(report).collect();
-    operations.sort_by_key(|(_, op)| std::cmp::Reverse(op.arrivals.ok + op.arrivals.refused));
+    operations.sort_by_key(|(_, op)| std::cmp::Reverse(op.arrivals.scheduled));
     let all = operations.len();
     let shown = OPERATIONS.min(LINES - lines.len() - 3);
     let rows = operations.into_iter().take(shown).map(|(name, op)| {
@@ -38,12 +38,12 @@ pub(crate) fn summary(report: &Report, remarks: &[String], style: &Style) -> Str
         let max = latency.max_ns.map_or_else(|| "-".to_owned(), time);
         let [p50, p99] =
             [(latency.p50_ns, Percentile::P50), (latency.p99_ns, Percentile::P99)].map(|(ns, of)| at(ns, of));
-        vec![name.clone(), count(arrivals.ok + arrivals.refused), count(arrivals.unknown), p50, p99, max]
+        vec![name.clone(), count(arrivals.ok + arrivals.refused), count(arrivals.unanswered()), p50, p99, max]
     });
     if all > 0 {
         lines.push(String::new());
         lines.extend(
-            table(["operation", "answers", "unknown", "p50", "p99", "max"].iter(), rows).lines().map(str::to_owned),
+            table(["operation", "answers", "no answer", "p50", "p99", "max"].iter(), rows).lines().map(str::to_owned),
         );
     }
     let more = if all > shown {
@@ -70,16 +70,16 @@ mod tests {
     fn summary_has_the_verdict_the_figures_and_where_to_find_more() {
         let text = summary(&full(Anomalies::default()), &["7 leases ended".to_owned()], &PLAIN);
         let expected = "\
-verdict: ok
+verdict: ok, but 98 of 6,051 operations got no answer
 0 anomalies, 37 unknown (all within 2.46 s after n2 was killed by signal 9)
 60 errors, 0 still in flight, 1 dropped, 1 fault
 7 leases ended
 dropped, scheduled and never started: renew 1 of 6,001
 fault at 10.0 s: n2 was killed by signal 9
 
-operation  answers  unknown      p50        p99      max
-renew        5,903       37   550 us     599 us  3.00 ms
-claim           50        0  24.0 ms  needs 100  49.0 ms
+operation  answers  no answer      p50        p99      max
+renew        5,903         98   550 us     599 us  3.00 ms
+claim           50          0  24.0 ms  needs 100  49.0 ms
 60.0 s measured, seed 42; --table prints every figure
 ";
         assert_eq!(text, expected, "\n{text}");

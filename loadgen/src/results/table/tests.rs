@@ -32,6 +32,9 @@ fn large_figures_still_fit_the_terminal() {
 fn the_first_line_is_the_verdict() {
     let mut report = full(Anomalies::default());
     let first = |report: &Report| render(report, &[], &PLAIN).lines().next().unwrap().to_owned();
+    assert_eq!(first(&report), "verdict: ok, but 98 of 6,051 operations got no answer");
+    let renew = &mut report.measurements.ops.get_mut("renew").unwrap().arrivals;
+    renew.scheduled = renew.ok + renew.refused;
     assert_eq!(first(&report), "verdict: ok");
     let mut slow = report.clone();
     slow.slos = vec!["renew.p99<1us".parse::<crate::results::slo::Slo>().unwrap().judge(&report.measurements)];

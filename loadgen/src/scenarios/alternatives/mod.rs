@@ -33,7 +33,7 @@ use crate::harness::target::{Target, Unavailable};
 use crate::measure::histogram::Percentile;
 use crate::measure::recorder::Outcome;
 use crate::measure::stats::spread;
-use crate::results::report::Report;
+use crate::results::report::{Operation, Report};
 use crate::scenarios::fleet;
 use crate::scenarios::peers_args::PeersArgs;
 use crate::support::duration;
@@ -132,6 +132,10 @@ impl Scenario for Alternatives {
         let mut lines: Vec<String> = ratios.iter().flat_map(ratios::remarks).collect();
         let figures = report.params.get("figures").and_then(|figures| Deserialize::deserialize(figures).ok());
         lines.extend(figures.iter().flat_map(ratios::without_rival));
+        let unanswered = |(turn, op): (&String, &Operation)| {
+            Some(format!("{turn}: {}, and are missing from its figure", op.arrivals.unanswered_in_words()?))
+        };
+        lines.extend(report.measurements.ops.iter().filter_map(unanswered));
         let sync = report.environment.store.sync_interval.as_deref();
         let against = report.params.get("against").and_then(Value::as_array);
         let is_etcd = |design: &Value| design.as_str().is_some_and(|design| design.starts_with("etcd"));

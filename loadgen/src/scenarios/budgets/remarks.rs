@@ -25,8 +25,11 @@ fn remark(line: &Value, way: Way) -> Option<String> {
     };
     let wait = own.get("wait_p50_ns")?.as_u64().map_or_else(String::new, |ns| format!(", p50 {}", time(ns)));
     let exhausted = own.get("exhausted")?.as_u64()?;
+    // An exhausted charge is unknown too.
+    let others = unknown.saturating_sub(exhausted);
+    let others = if others > 0 { format!(", {} more unknown", count(others)) } else { String::new() };
     Some(format!(
-        "{name}: {}/s, {:.3} requests, {:.3} attempts each, {} exhausted{wait}",
+        "{name}: {}/s, {:.3} requests, {:.3} attempts each, {} exhausted{others}{wait}",
         count(answered.round() as u64),
         number("requests_per_charge")?,
         number("attempts_per_charge")?,
@@ -89,6 +92,8 @@ mod tests {
             "32 combined: none answered, 320 unknown",
         ];
         assert_eq!(lines, expected);
+        report.params["charges"][0]["ways"]["plain"]["unknown"] = 10.into();
+        assert!(of(&report)[4].ends_with(", 7 exhausted, 3 more unknown, p50 37.0 ms"), "{:?}", of(&report));
         report.params.clear();
         assert_eq!(of(&report), [] as [&str; 0], "before anything was charged");
     }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::harness::run::Run;
 use crate::measure::histogram::{Percentile, nanos};
 use crate::measure::recorder::Outcome;
-use crate::support::units::{percent, time};
+use crate::support::units::{percent, plural, time};
 
 /// The measured phase.
 pub(super) const LOAD: &str = "load";
@@ -45,13 +45,14 @@ impl Figures {
         }
     }
 
-    /// The measured figures in one line.
-    pub(super) fn remark(&self) -> Option<String> {
+    /// The measured figures in one line. The median leaves out the `undelivered` messages.
+    pub(super) fn remark(&self, undelivered: u64) -> Option<String> {
         let parts = [
             self.brokers_cpu_percent.map(|cpu| format!("brokers' CPU {} of a core", percent(cpu))),
             self.brokers_cpu_ns_per_message.map(|ns| format!("{} a message", time(ns))),
             self.seats_held_ns.map(|ns| format!("all seats held after {}", time(ns))),
             self.deliver_p50_ns.map(|ns| format!("median {} to the provider", time(ns))),
+            (undelivered > 0).then(|| format!("{} never reached it", plural(undelivered, "message", "messages"))),
         ];
         let parts: Vec<String> = parts.into_iter().flatten().collect();
         (!parts.is_empty()).then(|| parts.join(", "))

@@ -420,7 +420,8 @@ impl Scenario for Company {
         };
         let mut remarks: Vec<String> = checks.filter_map(remark).collect();
         let figures = report.params.get("figures").and_then(|figures| Figures::deserialize(figures).ok());
-        remarks.splice(..0, figures.and_then(|figures| figures.remark()));
+        let undelivered = report.measurements.ops.get("deliver").map_or(0, |op| op.arrivals.unanswered());
+        remarks.splice(..0, figures.and_then(|figures| figures.remark(undelivered)));
         // A summary may leave out the last ones.
         remarks.sort_by_key(|remark| !remark.starts_with("WRONG"));
         remarks

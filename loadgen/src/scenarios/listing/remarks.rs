@@ -45,8 +45,14 @@ fn compared(report: &Report, strategy: Strategy) -> Option<String> {
         Strategy::Quorum => Strategy::Leader,
         Strategy::Naive => return None,
     };
-    let times = shown(&times(operation(report, strategy)?, operation(report, other)?))?;
-    Some(format!("{}: p50 {times} times {}'s", strategy.name(), other.name()))
+    let own = operation(report, strategy)?;
+    let reference = operation(report, other)?;
+    let times = shown(&times(own, reference))?;
+    let unanswered = match [own, reference].map(|op| op.arrivals.unanswered()) {
+        [0, 0] => String::new(),
+        [own, reference] => format!("; {} and {} got no answer", count(own), count(reference)),
+    };
+    Some(format!("{}: p50 {times} times {}'s{unanswered}", strategy.name(), other.name()))
 }
 
 /// The ratio of the medians in each part of the run where both operations have answers.
@@ -126,7 +132,7 @@ mod tests {
         let lines = of(&report);
         let expected = [
             "leader: of 20,000, none short, none double, 2.4 % old; 1.00 requests each, 0.073 leader reads",
-            "leader: p50 1.50 times naive's",
+            "leader: p50 1.50 times naive's; 98 and 98 got no answer",
             "naive: of 20,000, 74.1 % short, none double, <0.1 % old; 1.00 requests each, 0.000 leader reads",
         ];
         assert_eq!(lines, expected);

@@ -2,14 +2,13 @@
 //!
 //! Uses the totals of [`crate::measure::sampler`]. Tests: at the end of this file.
 
-use std::hint::black_box;
 use std::time::Duration;
 
-use engine::env::Env;
 use serde::Serialize;
 
 use crate::harness::run::Run;
 use crate::measure::histogram::nanos;
+use crate::measure::speed::fixed_work;
 use crate::measure::stats::spread;
 use crate::support::units::{plural, time};
 
@@ -82,14 +81,6 @@ fn stalls(seconds: &[(bool, Duration)], usual: Duration, least: Duration) -> Sta
     let slow = seconds.iter().filter(|(is_slow, _)| *is_slow);
     let stalls = slow.map(|(_, lost)| lost.saturating_sub(usual)).filter(|excess| *excess >= least);
     Stalls { seconds: stalls.clone().count() as u64, longest_ns: stalls.max().map_or(0, nanos) }
-}
-
-/// Times the same computation. A neighbour on the host, or a lower clock rate, slows a core without any stolen time.
-fn fixed_work(env: &Env) -> Duration {
-    let mut numbers = Vec::from_iter((0..8192_u32).map(|number| number.wrapping_mul(2_654_435_761)));
-    let began = env.now();
-    black_box(&mut numbers).sort_unstable();
-    env.now().since(began)
 }
 
 /// Names the noise of these steps. Empty if nothing was slow, or the system does not report it.

@@ -1,17 +1,17 @@
 //! The result in words.
 
-use super::result::{Answer, Limit, LostBroker, Resource, Sizing, Step, StepVerdict};
+use super::result::{Answer, Limit, LostBroker, Resource, Sizing, Stage, Step, StepVerdict};
 use super::{Work, step};
 use crate::results::report::Judged;
 use crate::results::table::table;
-use crate::support::units::{count, percent, time};
+use crate::support::units::{count, percent, plural, time};
 
 /// The answer as a sentence or two, with the figures between asterisks.
 pub(super) fn sentence(sizing: &Sizing, work: Work) -> String {
     let Sizing { answer, seats, too_many, steps, .. } = sizing;
     let seats = seats.map(count).unwrap_or_default();
     let level = level(sizing, work);
-    match answer {
+    let result = match answer {
         Answer::Carries => {
             format!("This cluster carries **{seats} seats**{level}{}.{}", lost(sizing), beyond(sizing))
         }
@@ -33,6 +33,18 @@ pub(super) fn sentence(sizing: &Sizing, work: Work) -> String {
             };
             format!("**No answer**: {why}.{held}")
         }
+    };
+    result + &unanswered(sizing)
+}
+
+/// A size can hold although a few renewals got no answer.
+fn unanswered(sizing: &Sizing) -> String {
+    let is_proof = |step: &&Step| Some(step.seats) == sizing.seats && step.stage != Stage::BrokerLost;
+    match sizing.steps.iter().rfind(is_proof) {
+        Some(Step { seats, renew_unanswered: Some(unanswered @ 1..), .. }) => {
+            format!(" At {} seats, {} got no answer.", count(*seats), plural(*unanswered, "renewal", "renewals"))
+        }
+        _ => String::new(),
     }
 }
 
@@ -52,6 +64,7 @@ pub(super) fn summary(sizing: &Sizing, unsettled: u64, notes: &[String], colour:
             step.stage.name().replace('_', " "),
             p50,
             p99,
+            step.renew_unanswered.map_or_else(|| "-".to_owned(), count),
             count(step.answers_per_second as u64),
             cores,
             verdict,
@@ -59,7 +72,7 @@ pub(super) fn summary(sizing: &Sizing, unsettled: u64, notes: &[String], colour:
     };
     let room = STEPS.saturating_sub(notes.len());
     let rows = sizing.steps.iter().skip(sizing.steps.len().saturating_sub(room)).map(row);
-    let header = ["seats", "step", "renew p50", "p99", "answers/s", "brokers' CPU", "result"];
+    let header = ["seats", "step", "renew p50", "p99", "no answer", "answers/s", "brokers' CPU", "result"];
     let steps = if sizing.steps.is_empty() { String::new() } else { table(header.iter(), rows) + "\n\n" };
     let mut facts: String = notes.iter().flat_map(|note| [note, "\n"]).collect();
     if let Some(ns) = sizing.before.synced_write_ns {
@@ -138,7 +151,7 @@ fn disturbance(sizing: &Sizing) -> String {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::result::{Before, Load, Stage};
+    use super::super::result::{Before, Load};
     use super::super::step::tests::slow;
     use super::*;
 
@@ -165,6 +178,14 @@ pub(super) mod tests {
         change(&mut sizing);
         let work = if sizing.load == Load::Heartbeats { Work::Heartbeats } else { Work::Nodes };
         assert_eq!(sentence(&sizing, work), expected);
+    }
+
+    #[test]
+    fn size_that_held_states_its_unanswered_renewals() {
+        let mut sizing = found();
+        sizing.steps.push(Step { seats: 12_000, stage: Stage::Prove, renew_unanswered: Some(7), ..slow() });
+        let sentence = sentence(&sizing, Work::Nodes);
+        assert!(sentence.ends_with(" first. At 12,000 seats, 7 renewals got no answer."), "{sentence}");
     }
 
     #[test]

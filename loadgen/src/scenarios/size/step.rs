@@ -219,6 +219,7 @@ impl<'a> Measuring<'a> {
             generator_cpu_percent: sampler.own(from, to).cpu_percent_mean,
             other_cpu_percent,
             brokers: sampler.servers(from, to).into_iter().map(broker).collect(),
+            renew_unanswered: renew.map(|op| op.arrivals.unanswered()),
         }
     }
 }
@@ -327,6 +328,7 @@ pub(super) mod tests {
             why: vec!["renew p99 was 81.0 ms".to_owned()],
             slos: vec![slo],
             renew: Percentiles { p99_ns: Some(81_000_000), ..Percentiles::default() },
+            renew_unanswered: Some(0),
             answers_per_second: 2_000.0,
             generator_late_ns: Some(1_000_000),
             generator_cpu_percent: Some(20.0),

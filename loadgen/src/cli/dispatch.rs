@@ -6,6 +6,8 @@ use engine::tasks;
 
 use crate::cli::{Cli, Command};
 use crate::driver::drive;
+#[cfg(feature = "rollout")]
+use crate::driver::options::Order;
 use crate::results::{compare, page};
 use crate::scenarios::budgets::Charging;
 use crate::scenarios::fleet::Fleet;
@@ -15,6 +17,8 @@ use crate::scenarios::mix::Mix;
 use crate::scenarios::shards::Sharing;
 use crate::scenarios::size::Size;
 use crate::scenarios::soak::Soak;
+#[cfg(feature = "rollout")]
+use crate::scenarios::soak::real_nodes::{NodeSoak, NodeSoakArgs};
 use crate::support::console::fail;
 use crate::support::exit::Exit;
 use crate::support::signals::Signals;
@@ -74,6 +78,14 @@ async fn dispatch(command: Command) -> ExitCode {
             | Command::Overload(_)
             | Command::Provider(_)
             | Command::Rollout(_) => Err(unbuilt("rollout")),
+            #[cfg(feature = "rollout")]
+            Command::Soak(Order { args, common }) if args.real_nodes => {
+                let args = NodeSoakArgs::of(args, common.brokers, common.duration);
+                let args = args.map_err(|why| fail(Exit::Usage, why))?;
+                drive::<NodeSoak>(Order { args, common }, first).await
+            }
+            #[cfg(not(feature = "rollout"))]
+            Command::Soak(order) if order.args.real_nodes => Err(unbuilt("rollout")),
             Command::Soak(order) => drive::<Soak>(order, first).await,
             Command::Compare(args) => tasks::blocking(move || compare::command(&args)).await,
             Command::Report(args) => tasks::blocking(move || page::command(&args)).await,

@@ -1,6 +1,8 @@
 //! `loadgen soak`, tested through the binary: it watches every series, detects intentional leaks, and fails when it has too
 //! little data.
 
+use engine::broker::{Cluster, Settings};
+use engine::env::Env;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -91,4 +93,39 @@ fn a_small_fleet_leaks_no_file_task_consumer_subscription_or_message() {
     ] {
         assert!([&json!("flat"), &json!("undecided")].contains(&finding(&report, series)), "{}", ended.stdout);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn soak_with_a_url_finds_a_leak_in_the_brokers_and_says_what_it_cannot_see() {
+    let cluster = Cluster::start(Settings::new(1), Env::system()).await.unwrap();
+    let load = "--seats 30 --nodes 3 --heartbeat 1s --warmup 2s --duration 50s --leak consumer";
+    let args = format!("{load} --url {}", cluster.access().exposed());
+    let ended = engine::tasks::blocking(move || Running::scenario("soak", &args).end()).await;
+    assert_eq!(ended.code, Some(3), "{}", ended.stderr);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    assert_eq!(report["trends"].as_array().unwrap().len(), 4 + 3);
+    assert_ne!(finding(&report, "brokers stream messages"), "unmeasured", "{}", ended.stdout);
+    for part in ["\nbrokers consumers: RISING: grew by ", "\nnot watched with --url: the brokers' memory"] {
+        assert!(ended.stdout.contains(part), "{}", ended.stdout);
+    }
+    cluster.stop().await.unwrap();
+}
+
+#[cfg(feature = "rollout")]
+#[test]
+fn soak_of_real_nodes_checks_their_answers_and_watches_each_node_and_broker() {
+    let ended = Running::scenario("soak", "--real-nodes --seats 6 --rate 2/s --warmup 20s --duration 20s").end();
+    assert_eq!(ended.code, Some(3), "20 points are too few: {}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    let trends = report["trends"].as_array().unwrap();
+    assert_eq!(trends.len(), 3 * (3 + 5));
+    assert!(trends.iter().all(|trend| trend["points"].as_u64() >= Some(1)), "{trends:?}");
+    assert_eq!(finding(&report, "node n3 CPU per second"), "unmeasured");
+    assert_eq!((&report["warmup"]["send"]["scheduled"], &report["ops"]["send"]["scheduled"]), (&json!(40), &json!(40)));
+    let checks = report["params"]["checks"].as_array().unwrap();
+    assert!(checks.iter().any(|check| check["name"] == "lost" && check["evidence"].as_u64() > Some(0)), "{checks:?}");
 }

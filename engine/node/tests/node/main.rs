@@ -26,7 +26,6 @@ mod sealed;
 #[allow(dead_code, reason = "only the node verifies signatures")]
 #[path = "../../src/inbox/signature.rs"]
 mod signature;
-mod soak;
 mod stored;
 mod terminal;
 mod tls;

@@ -23,10 +23,11 @@ mod trial;
 mod verdict;
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use clap::{Args, ValueEnum};
+use clap::{Args, Command, FromArgMatches, ValueEnum};
+use engine::broker::Access;
 use engine::store::nats::Nats;
 use parking_lot::Mutex;
 use rustix::process::Signal;
@@ -49,6 +50,8 @@ use crate::nodes::provider::Answers;
 use crate::results::report::{Fault, Report};
 use crate::support::duration::{self, count};
 use crate::support::rate::Rate;
+
+pub(crate) const SEATS_MAX: usize = 10_000;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -93,7 +96,7 @@ pub(crate) struct ChaosArgs {
     #[serde(skip)]
     crewlet: Option<PathBuf>,
     /// Seats of the company.
-    #[arg(long, value_name = "N", default_value_t = 24, value_parser = count::<1, 10_000>)]
+    #[arg(long, value_name = "N", default_value_t = 24, value_parser = count::<1, SEATS_MAX>)]
     seats: usize,
     /// Messages, each to a random seat.
     #[arg(long, value_name = "RATE", default_value = "3/s")]
@@ -120,6 +123,13 @@ pub(crate) struct ChaosArgs {
 }
 
 impl ChaosArgs {
+    /// The arguments of `--healthy` with these values, and with the defaults of all others.
+    pub(crate) fn healthy(seats: usize, rate: Option<Rate>, crewlet: Option<PathBuf>) -> ChaosArgs {
+        let matches = ChaosArgs::augment_args(Command::new("chaos")).get_matches_from(["chaos", "--healthy"]);
+        let defaults = ChaosArgs::from_arg_matches(&matches).expect("the defaults are valid");
+        ChaosArgs { seats, rate: rate.unwrap_or(defaults.rate), crewlet, ..defaults }
+    }
+
     fn member_count(&self, run: &Run) -> usize {
         if self.alone { 1 } else { run.replicas.into() }
     }
@@ -128,7 +138,10 @@ impl ChaosArgs {
 pub(crate) struct Chaos {
     run: Arc<Run>,
     args: ChaosArgs,
+    /// How long the load runs before the measurement and the schedule begin.
+    warmup: Duration,
     schedule: Vec<Episode>,
+    system_access: OnceLock<Access>,
     load: Load,
     seen: Mutex<Seen>,
     timeline: Mutex<Vec<Entry>>,
@@ -139,6 +152,15 @@ pub(crate) struct Chaos {
 }
 
 impl Chaos {
+    pub(crate) fn with_warmup(self, warmup: Duration) -> Chaos {
+        Chaos { warmup, ..self }
+    }
+
+    /// The login to the system account of the brokers, once the fleet is up.
+    pub(crate) fn system_access(&self) -> Option<&Access> {
+        self.system_access.get()
+    }
+
     /// Adds something that the run did to the report's faults.
     fn note(&self, kind: &str, server: &str, detail: &str) {
         tracing::info!(server, detail, "fault_injected");
@@ -166,6 +188,8 @@ impl Chaos {
     async fn try_out(&self, trial: &Trial<'_>) -> Result<bool, Unavailable> {
         let work = async {
             Box::pin(trial.bring_up()).await?;
+            let system = trial.cluster.broker_access(0, "system")?;
+            self.system_access.get_or_init(|| system);
             Box::pin(trial.run()).await
         };
         let ended = tokio::select! {
@@ -225,6 +249,8 @@ impl Scenario for Chaos {
             load: Load::new(run.clone(), args.seats),
             run,
             args,
+            warmup: Duration::ZERO,
+            system_access: OnceLock::new(),
             seen: Mutex::default(),
             timeline: Mutex::default(),
             faults: Mutex::default(),
@@ -239,7 +265,7 @@ impl Scenario for Chaos {
 
     async fn work_alone(&self) -> Result<(), Unavailable> {
         if !cfg!(target_os = "linux") {
-            return Err(Unavailable::Client("loadgen chaos needs Linux".to_owned()));
+            return Err(Unavailable::Client("this load needs Linux".to_owned()));
         }
         self.run.enter("bring_up");
         let mut dir = tempfile::Builder::new().prefix("loadgen-chaos-").tempdir()?;

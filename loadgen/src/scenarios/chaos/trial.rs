@@ -214,14 +214,20 @@ impl<'a> Trial<'a> {
     pub(super) async fn run(&self) -> Result<Option<Stored>, Failure> {
         let run = &self.chaos.run;
         let first = self.chaos.run.env.now();
-        run.recorder.measure_from(first);
-        run.enter("load");
+        let warmup = self.chaos.warmup;
+        let measured_from = first + warmup;
+        run.recorder.measure_from(measured_from);
+        run.enter(if warmup.is_zero() { "load" } else { "warm_up" });
         let twin = self.plant().await?;
         // The run's own end means an interruption, so the load has one of its own.
         let load = run.part();
         let faults = async {
-            self.episodes(first).await?;
-            load.end_at((first + run.duration).max(run.env.now() + TAIL));
+            if !warmup.is_zero() {
+                run.env.sleep_until(measured_from).await;
+                run.enter_at("load", measured_from);
+            }
+            self.episodes(measured_from).await?;
+            load.end_at((measured_from + run.duration).max(run.env.now() + TAIL));
             Ok::<_, Failure>(())
         };
         let sends = async {

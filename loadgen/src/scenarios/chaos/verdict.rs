@@ -90,7 +90,10 @@ impl Trial<'_> {
             let during = at(entry.start_ns)..whole + AFTERMATH;
             causes.push(Cause { kind: Some(entry.kind), nodes: entry.nodes.clone(), during });
         }
-        let mut other_times = vec![recorder.origin()..recorder.measured_from().unwrap_or(now)];
+        // A warm-up excuses no alarm.
+        let until_measured = recorder.measured_from().unwrap_or(now).since(recorder.origin());
+        let bring_up = recorder.origin()..recorder.origin() + until_measured.saturating_sub(self.chaos.warmup);
+        let mut other_times = vec![bring_up];
         other_times.extend(self.stopped_at.lock().map(|stopped| stopped..now));
         let unplanned = |end: &&End| end.wrong.is_some() || end.status.code() == Some(WATCHDOG);
         other_times

@@ -17,9 +17,12 @@ use engine::tasks;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use super::PERIOD;
+use super::series::PERIOD;
 use crate::harness::run::Run;
 use crate::harness::target::{Target, Unavailable, client};
+
+/// The bucket of leaked consumers and messages.
+pub(super) const BUCKET: &str = "leak";
 
 /// The leaked bytes of memory per operation.
 const BYTES: usize = 8_192;
@@ -47,7 +50,7 @@ pub(super) async fn leak(leaks: &[Leak], run: &Run, target: &Target, store: &Nat
         Ok(client) => client,
         Err(error) => return error,
     };
-    let bucket = run.bucket("leak");
+    let bucket = run.bucket(BUCKET);
     let name = &bucket.name;
     if let Err(error) = store.open(&bucket).await {
         return error.into();

@@ -1,13 +1,18 @@
 //! `loadgen soak`: runs the fleet's workload for a long time and detects resources that keep growing.
 //!
 //! The load is constant from the warm-up to the end: heartbeats, listings, and claims of released seats. So every series in
-//! [`LIMITS`] must stay at its level from the end of the warm-up. Each is sampled once a second and judged by its trend (see
+//! [`limits`] must stay at its level from the end of the warm-up. Each is sampled once a second and judged by its trend (see
 //! [`Trend`]). A series that rises, or that has too few points, fails the soak. After the last write, all replicas of every stream
 //! must become equal.
 //!
-//! A soak needs embedded brokers, because it reads their processes and their system account.
+//! With `--url`, [`external`] watches what a user sees of the brokers. `--real-nodes` is a scenario of its own.
 
+mod external;
 mod leak;
+mod limits;
+#[cfg(feature = "rollout")]
+pub(crate) mod real_nodes;
+mod series;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,6 +22,7 @@ use clap::Args;
 use engine::broker::Member;
 use engine::env::Instant;
 use engine::store::nats::Nats;
+use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::Value;
@@ -29,52 +35,54 @@ use crate::harness::target::{Target, Unavailable};
 use crate::measure::histogram::nanos;
 use crate::measure::sampler::Reading;
 use crate::results::report::Report;
-use crate::results::trend::{Limit, Trend, Unit};
+use crate::results::trend::Trend;
 use crate::scenarios::fleet::{Fleet, FleetArgs, heartbeat};
 use crate::support::duration::{self, count};
 use leak::{Leak, leak};
+use limits::{
+    BROKER_MEMORY, CONSUMERS, FILES, GENERATOR_FILES, GENERATOR_MEMORY, LATENESS, MESSAGES, OF_EXTERNAL_BROKERS,
+    OF_GENERATOR, OF_OWN_BROKER, REPLICA_LAG, SUBSCRIPTIONS, TASKS,
+};
+use series::{AllSeries, PERIOD, Watched, open_files};
 
-/// The sampling interval.
-const PERIOD: Duration = Duration::from_secs(1);
 /// How long the replicas may take to become equal after the last write.
 const AT_REST: Duration = Duration::from_secs(30);
 /// The report parameter for streams whose replicas differ; absent when all are equal.
 const DIFFERING: &str = "copies_differing";
-/// The most points of a series. Beyond them, every second one is discarded.
-const POINTS_MAX: usize = 4096;
 
-/// The owner of the generator's series. Each broker owns the same kinds of series under its name.
+/// The owner of the generator's series. Each broker owns its series under its name.
 const GENERATOR: &str = "generator";
 
-/// The series of the generator and of each broker, with their limits.
-const LIMITS: [(bool, &str, Limit); 10] = [
-    (true, "memory", Limit { unit: Unit::Bytes, per_hour: 64e6, least: 16e6 }),
-    (true, "open files", Limit { unit: Unit::Count, per_hour: 4.0, least: 4.0 }),
-    (true, "tasks", Limit { unit: Unit::Count, per_hour: 20.0, least: 20.0 }),
-    (true, "mean lateness", Limit { unit: Unit::Ns, per_hour: 2e6, least: 10e6 }),
-    (false, "memory", Limit { unit: Unit::Bytes, per_hour: 128e6, least: 48e6 }),
-    (false, "open files", Limit { unit: Unit::Count, per_hour: 4.0, least: 8.0 }),
-    (false, "subscriptions", Limit { unit: Unit::Count, per_hour: 20.0, least: 20.0 }),
-    (false, "consumers", Limit { unit: Unit::Count, per_hour: 4.0, least: 4.0 }),
-    (false, "stream messages", Limit { unit: Unit::Count, per_hour: 200.0, least: 200.0 }),
-    (false, "messages behind in a copy", Limit { unit: Unit::Count, per_hour: 100.0, least: 100.0 }),
-];
-
 const EXAMPLES: &str = "\
-Whether a series rises is told from the end of the warm-up on, which is over when the memory has filled up that a fleet
-of this size takes.
+Growth counts from the end of the warm-up. Choose a warm-up in which a fleet of this size has taken all its memory.
 
 Examples:
   loadgen soak
-  loadgen soak --seats 300 --nodes 10 --heartbeat 5s --warmup 30s --duration 90s";
+  loadgen soak --seats 300 --nodes 10 --heartbeat 5s --warmup 30s --duration 90s
+  loadgen soak --real-nodes --duration 2h
+  loadgen soak --url nats://user:password@10.0.0.1:4222";
 
 /// Runs a constant fleet load for a long time; fails when memory, files, tasks, consumers, subscriptions, messages or lateness
 /// keep growing, or when stream replicas differ.
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct SoakArgs {
+    /// Runs real nodes under the load of `loadgen chaos --healthy`, and watches them and their brokers. It has 24 seats by default.
+    #[arg(long, conflicts_with_all = ["nodes", "heartbeat", "claimers", "leak", "url", "floor"])]
+    #[serde(skip)]
+    pub(crate) real_nodes: bool,
+    /// Messages to the real nodes, each to a random seat; defaults to 3/s.
+    #[cfg(feature = "rollout")]
+    #[arg(long, value_name = "RATE", requires = "real_nodes")]
+    #[serde(skip)]
+    rate: Option<crate::support::rate::Rate>,
+    /// The program to start as the real nodes, such as the crewlet of another build; defaults to this program.
+    #[cfg(feature = "rollout")]
+    #[arg(long, value_name = "PATH", requires = "real_nodes", value_parser = crate::nodes::node::other_program)]
+    #[serde(skip)]
+    crewlet: Option<std::path::PathBuf>,
     /// Total seats, divided evenly among the nodes.
-    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = count::<1, 1_000_000>)]
+    #[arg(long, value_name = "N", default_value_t = 1_000, default_value_if("real_nodes", "true", "24"), value_parser = count::<1, 1_000_000>)]
     seats: usize,
     /// Nodes, each with its own connection.
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = count::<1, 1_000>)]
@@ -105,74 +113,55 @@ impl SoakArgs {
     }
 }
 
-struct Series {
-    name: String,
-    limit: Limit,
-    points: Vec<(Duration, f64)>,
-}
-
 pub(crate) struct Soak {
     run: Arc<Run>,
     fleet: Fleet,
     claims: usize,
     leaks: Vec<Leak>,
-    /// All series exist from the start, so that one without points is noticed.
-    series: Mutex<Vec<Series>>,
+    series: AllSeries,
     /// Streams whose replicas differ after the last write, with the state of each broker.
     differing: Mutex<Vec<String>>,
 }
 
 impl Soak {
-    /// Creates the series of the generator and of these brokers.
-    fn expect<'a>(&self, brokers: impl Iterator<Item = &'a str>) {
-        let mut series = self.series.lock();
-        for (own, owner) in brokers.map(|name| (false, name)).chain([(true, GENERATOR)]) {
-            for (_, what, limit) in LIMITS.iter().filter(|(of_generator, ..)| *of_generator == own) {
-                series.push(Series { name: format!("{owner} {what}"), limit: *limit, points: Vec::new() });
-            }
-        }
-    }
-
-    /// Adds a point to a series.
-    fn point(&self, owner: &str, what: &str, at: Instant, value: f64) {
-        let name = format!("{owner} {what}");
-        let mut all = self.series.lock();
-        let Some(series) = all.iter_mut().find(|series| series.name == name) else { return };
-        series.points.push((at.since(self.run.recorder.origin()), value));
-        if series.points.len() > POINTS_MAX {
-            series.points = series.points.iter().copied().step_by(2).collect();
-        }
-    }
-
-    /// Samples every series once a second.
-    async fn watch(&self, members: &[Member], asked: &Members) -> Infallible {
+    /// Samples the generator once a second.
+    async fn watch_generator(&self) -> Infallible {
         let Run { env, recorder, .. } = &*self.run;
         let mut before = recorder.late();
         loop {
             let now = env.now();
             let late = recorder.late();
-            self.watch_process(GENERATOR, std::process::id(), now);
+            self.sample_process(GENERATOR, std::process::id(), [GENERATOR_MEMORY, GENERATOR_FILES], now);
             let tasks = tokio::runtime::Handle::current().metrics().num_alive_tasks();
-            self.point(GENERATOR, "tasks", now, tasks as f64);
+            self.series.point(GENERATOR, TASKS, now, tasks as f64);
             // A second without started operations has no lateness.
             if late.1 > before.1 {
                 let mean = nanos(late.0.saturating_sub(before.0)) as f64 / (late.1 - before.1) as f64;
-                self.point(GENERATOR, "mean lateness", now, mean);
+                self.series.point(GENERATOR, LATENESS, now, mean);
             }
             before = late;
+            env.sleep_until(now + PERIOD).await;
+        }
+    }
+
+    /// Samples the embedded brokers once a second.
+    async fn watch_brokers(&self, members: &[Member], asked: &Members) -> Infallible {
+        let env = &self.run.env;
+        loop {
+            let now = env.now();
             for (member, pid) in members.iter().filter_map(|member| Some((member, member.pid()?))) {
-                self.watch_process(member.name(), pid, now);
+                self.sample_process(member.name(), pid, [BROKER_MEMORY, FILES], now);
             }
             let states = asked.states(running(members)).await;
             // When a stream is missing from the answers, its message count is unknown, not zero.
             let are_there = self.copies().are_there(&states, members.len().saturating_sub(states.len()));
             for (name, state) in &states {
-                self.point(name, "consumers", now, state.consumers as f64);
-                self.point(name, "subscriptions", now, state.subscriptions as f64);
+                self.series.point(name, CONSUMERS, now, state.consumers as f64);
+                self.series.point(name, SUBSCRIPTIONS, now, state.subscriptions as f64);
                 if are_there {
                     let messages: u64 = state.streams.values().map(|held| held.messages).sum();
-                    self.point(name, "stream messages", now, messages as f64);
-                    self.point(name, "messages behind in a copy", now, members::behind(&states, name) as f64);
+                    self.series.point(name, MESSAGES, now, messages as f64);
+                    self.series.point(name, REPLICA_LAG, now, members::behind(&states, name) as f64);
                 }
             }
             env.sleep_until(now + PERIOD).await;
@@ -180,12 +169,28 @@ impl Soak {
     }
 
     /// Samples the memory and open files of a process. An unreadable process adds no points.
-    fn watch_process(&self, name: &str, pid: u32, at: Instant) {
+    fn sample_process(&self, owner: &str, pid: u32, [memory, files]: [Watched; 2], at: Instant) {
         if let Some(reading) = Reading::of(pid) {
-            self.point(name, "memory", at, reading.rss_bytes() as f64);
+            self.series.point(owner, memory, at, reading.rss_bytes() as f64);
         }
-        if let Ok(files) = std::fs::read_dir(format!("/proc/{pid}/fd")) {
-            self.point(name, "open files", at, files.count() as f64);
+        if let Some(open) = open_files(pid) {
+            self.series.point(owner, files, at, open);
+        }
+    }
+
+    /// Runs the load, while `brokers` samples the brokers.
+    async fn load(
+        &self,
+        target: &Target,
+        first: &Nats,
+        brokers: LocalBoxFuture<'_, Infallible>,
+    ) -> Result<(), Unavailable> {
+        self.series.expect(GENERATOR, &OF_GENERATOR);
+        tokio::select! {
+            worked = Box::pin(self.fleet.work(target, first)) => worked,
+            never = self.watch_generator() => match never {},
+            never = brokers => match never {},
+            failed = Box::pin(leak(&self.leaks, &self.run, target, first)) => Err(failed),
         }
     }
 
@@ -244,24 +249,29 @@ impl Scenario for Soak {
 
     fn new(args: SoakArgs, run: Arc<Run>) -> Soak {
         let fleet = args.fleet(run.duration);
-        let series = Mutex::default();
+        let series = AllSeries::new(run.recorder.origin());
         let differing = Mutex::default();
         Soak { claims: fleet.claims, fleet: Fleet::new(fleet, run.clone()), run, leaks: args.leak, series, differing }
     }
 
     async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
-        let (members, system) = target.members().ok_or(Unavailable::NotOurs)?;
-        self.expect(members.iter().map(Member::name));
+        let Some((members, system)) = target.members() else {
+            self.series.expect(external::BROKERS, &OF_EXTERNAL_BROKERS);
+            let buckets = Soak::buckets();
+            let watch = external::watch(&self.run, first.jetstream(), &buckets, &self.series);
+            return self.load(target, first, Box::pin(watch)).await;
+        };
+        members.iter().for_each(|member| self.series.expect(member.name(), &OF_OWN_BROKER));
         let asked = Members::connect(&self.run.env, system).await?;
-        tokio::select! {
-            worked = Box::pin(self.fleet.work(target, first)) => worked?,
-            never = self.watch(members, &asked) => match never {},
-            failed = Box::pin(leak(&self.leaks, &self.run, target, first)) => return Err(failed),
-        }
+        self.load(target, first, Box::pin(self.watch_brokers(members, &asked))).await?;
         if !self.run.is_interrupted() && self.run.recorder.measured_from().is_some() {
             self.settle(members, &asked).await;
         }
         Ok(())
+    }
+
+    fn buckets() -> Vec<&'static str> {
+        [Fleet::buckets(), vec![leak::BUCKET]].concat()
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
@@ -275,23 +285,18 @@ impl Scenario for Soak {
     }
 
     fn remarks(report: &Report) -> Vec<String> {
-        let failing = report.trends.iter().filter(|trend| trend.fails()).map(Trend::to_string);
         let differing = report.params.get(DIFFERING).and_then(Value::as_array).into_iter().flatten();
         let differing = differing.filter_map(Value::as_str).map(|stream| format!("copies differ: {stream}"));
-        failing.chain(differing).chain(Fleet::remarks(report)).collect()
+        let is_external = report.trends.iter().any(|trend| trend.series.starts_with(external::BROKERS));
+        let unwatched =
+            "not watched with --url: the brokers' memory, files and subscriptions, and whether replicas are equal";
+        let unwatched = is_external.then(|| unwatched.to_owned());
+        differing.chain(series::remarks(&report.trends)).chain(unwatched).chain(Fleet::remarks(report)).collect()
     }
 
     /// The trend of every series.
     fn trends(&self, from: Instant, to: Instant) -> Vec<Trend> {
-        let origin = self.run.recorder.origin();
-        let from = from.since(origin);
-        let to = to.since(origin);
-        let all = self.series.lock();
-        let trend = |series: &Series| {
-            let within = series.points.iter().filter(|(at, _)| (from..to).contains(at));
-            Trend::of(&series.name, &series.limit, &within.copied().collect::<Vec<_>>(), to - from, all.len())
-        };
-        all.iter().map(trend).collect()
+        self.series.trends(from, to)
     }
 }
 

@@ -111,7 +111,7 @@ fn is_snake(name: &str) -> bool {
 }
 
 fn sources() -> String {
-    let all = tree::files(&[".rs", "report.schema.json"]);
+    let all = tree::files(&[".rs", "report.schema.json", "github-workflow.yml"]);
     all.into_iter()
         .filter(|file| {
             file.path.strip_prefix("tests/tests/").is_none_or(|it| it == "contract.rs" || it.starts_with("cluster/"))

@@ -181,7 +181,7 @@ impl Expected {
         let Some(expected) = expected else {
             return (
                 Verdict::Advice,
-                Some(format!("new, so it has no count to keep; write the table with {MODE}=write")),
+                Some(format!("new, so there is no count to compare with; {MODE}=write adds it to the table")),
             );
         };
         let change =

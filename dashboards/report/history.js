@@ -158,7 +158,7 @@ function build_history(page, history) {
     <section><h2>The last run</h2>${history_figures(history)}</section>
     <section><h2>Trends</h2>${note("The band is the noise. A percentile counts an operation without an answer as slower than any other. A count that never changed has no chart.")}
     <div class="small-charts">${charts.join("")}</div></section>
-    <section><h2>Runs</h2>${history_runs(history)}</section>`;
+    <section id="history-runs"><h2>Runs</h2>${history_runs(history)}</section>`;
   document.title = `${sentence.replaceAll("*", "")} – loadgen`;
   page.querySelectorAll(".chart").forEach((place, index) => draw_history(place, drawn[index], runs));
 }

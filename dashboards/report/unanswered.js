@@ -65,8 +65,8 @@ function latency_text(ns) {
  */
 function unanswered_each_second(run) {
   const step = run.series_interval_ns;
-  return run.series.map((point) => ({
-    t_ns: point.t_ns + step / 2,
-    value: sum(Object.values(point.ops).map((op) => op.unknown + op.errors)) / step * 1e9,
-  }));
+  const failed = new Map(run.series.map((point) => [point.t_ns, sum(Object.values(point.ops).map((op) => op.unknown + op.errors))]));
+  // The series has no point for an interval in which no operation ended.
+  const length = Math.max(0, ...failed.keys()) / step + 1;
+  return Array.from({ length }, (_, index) => ({ t_ns: (index + .5) * step, value: (failed.get(index * step) ?? 0) / step * 1e9 }));
 }

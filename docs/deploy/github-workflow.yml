@@ -13,6 +13,9 @@ on:
 permissions:
   contents: read
 
+# Two jobs of one branch would start from the same history, and one run would be lost.
+concurrency: loadgen-${{ github.ref }}
+
 env:
   CREWLET_URL: ${{ vars.CREWLET_URL }}
   CREWLET_COMMIT: ${{ vars.CREWLET_COMMIT }}
@@ -31,8 +34,12 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
+      # A runner of your own keeps the files of its last job.
+      - name: Remove earlier files
+        run: rm -rf tools history report
+
       - id: tools
-        uses: actions/cache/restore@v4
+        uses: actions/cache/restore@v5
         with:
           path: tools
           key: loadgen-${{ runner.os }}-${{ runner.arch }}-${{ env.CREWLET_COMMIT }}
@@ -46,12 +53,12 @@ jobs:
           cargo install --locked --no-default-features --root tools --git "$CREWLET_URL" --rev "$CREWLET_COMMIT" loadgen
 
       - if: steps.tools.outputs.cache-hit != 'true'
-        uses: actions/cache/save@v4
+        uses: actions/cache/save@v5
         with:
           path: tools
           key: ${{ steps.tools.outputs.cache-primary-key }}
 
-      - uses: actions/cache/restore@v4
+      - uses: actions/cache/restore@v5
         with:
           path: history
           key: ${{ env.HISTORY }}/${{ github.run_id }}-${{ github.run_attempt }}
@@ -64,8 +71,6 @@ jobs:
         run: |
           if [ "$GITHUB_EVENT_NAME" = schedule ]; then read -ra arguments <<<"$SOAK"; else read -ra arguments <<<"$LOAD"; fi
           [ -z "$NATS_URL" ] || arguments+=(--url "$NATS_URL")
-          # A runner of your own keeps the files of its last job.
-          rm -rf report
           status=0
           tools/bin/loadgen "${arguments[@]}" --out report --junit report/junit.xml | tee summary.txt || status=$?
           { echo "### loadgen ${arguments[0]}: exit status $status"; echo; sed 's/^/    /' summary.txt; echo; } >>"$GITHUB_STEP_SUMMARY"
@@ -95,13 +100,13 @@ jobs:
           find history -name '*.json' | sort | head -n -30 | xargs -r rm
 
       - if: github.event_name != 'schedule' && github.ref == 'refs/heads/main'
-        uses: actions/cache/save@v4
+        uses: actions/cache/save@v5
         with:
           path: history
           key: ${{ env.HISTORY }}/${{ github.run_id }}-${{ github.run_attempt }}
 
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: loadgen-report
           path: report

@@ -51,7 +51,8 @@ class Repository:
 
     def run(self, event, ref="refs/heads/main"):
         self.jobs += 1
-        directory = self.home / f"job-{self.jobs}"
+        # As on a runner of one's own, the directory has the files of the last job.
+        directory = self.home / "workspace"
         subprocess.run(["git", "init", "--quiet", directory], check=True)
         summary = self.home / f"summary-{self.jobs}"
         summary.touch()

@@ -284,8 +284,13 @@ impl Sampler {
 
     /// Records how many seats have a holder at `at`.
     pub fn seats(&self, at: Instant, seats: u64) {
-        let points = &mut self.state.lock().seats;
-        points.push(SeatsPoint { t_ns: nanos(at.since(self.origin)), seats });
+        let State { seats: points, period, .. } = &mut *self.state.lock();
+        let t_ns = nanos(at.since(self.origin));
+        // In a long run, new points become as rare as the samples. Otherwise each halving would thin out the start again.
+        if *period > PERIOD && points.last().is_some_and(|last| t_ns < last.t_ns + nanos(*period)) {
+            return;
+        }
+        points.push(SeatsPoint { t_ns, seats });
         if points.len() > MOST {
             *points = points.iter().copied().step_by(2).collect();
         }

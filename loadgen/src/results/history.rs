@@ -100,6 +100,8 @@ impl History {
     pub(crate) fn of(reports: &[&Report]) -> History {
         let mut reports = reports.to_vec();
         reports.sort_by_key(|report| report.started_at);
+        // A run that is named twice would narrow the noise.
+        reports.dedup_by(|one, other| one.started_at == other.started_at && one.run_id == other.run_id);
         let last = *reports.last().expect("a history has a run");
         let runs: Vec<Run> = reports.iter().map(|report| Run::of(report, last)).collect();
         let mut figures = Vec::new();
@@ -117,7 +119,8 @@ impl History {
             return History { runs, figures };
         }
         add("brokers' CPU, of one core".to_owned(), Unit::Percent, MEDIAN, &brokers_cpu);
-        for name in operation_names(&reports) {
+        let comparable = reports.iter().zip(&runs).filter(|(_, run)| run.differences.is_empty());
+        for name in operation_names(comparable.map(|(report, _)| *report)) {
             for (label, percentile, threshold) in [("p50", Percentile::P50, MEDIAN), ("p99", Percentile::P99, TAIL)] {
                 let point = |report: &Report| latency(report.measurements.ops.get(name), percentile);
                 add(format!("{name} {label}"), Unit::Ns, threshold, &point);
@@ -133,7 +136,8 @@ impl Run {
     fn of(report: &Report, last: &Report) -> Run {
         let differences = conditions::differing_settings(report, last);
         let unanswered = report.measurements.unanswered();
-        let had_trouble = report.interrupted || report.findings.verdict == Verdict::Failed;
+        let was_disturbed = conditions::crowding(report).is_some() || report.own.stalls.count > 0;
+        let had_trouble = was_disturbed || report.interrupted || report.findings.verdict == Verdict::Failed;
         // A load that causes faults has them in every run.
         let had_outage = conditions::faults(report) + unanswered > 0 && !causes_outages(report);
         Run {
@@ -190,10 +194,10 @@ impl Noise {
     }
 }
 
-/// The operations that ran in any run, the most frequent first.
-fn operation_names<'a>(reports: &[&'a Report]) -> Vec<&'a str> {
+/// The operations of these runs, the most frequent first.
+fn operation_names<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<&'a str> {
     let mut scheduled = BTreeMap::<&str, u64>::new();
-    for (name, op) in reports.iter().flat_map(|report| &report.measurements.ops) {
+    for (name, op) in reports.flat_map(|report| &report.measurements.ops) {
         *scheduled.entry(name).or_default() += op.arrivals.scheduled;
     }
     let mut names: Vec<&str> = scheduled.keys().copied().collect();
@@ -263,12 +267,25 @@ mod tests {
     }
 
     #[test]
-    fn runs_with_other_settings_or_an_outage_do_not_widen_the_noise() {
-        let mut reports = daily(&[1.0, 5.0, 1.0, 5.0, 1.0, 1.0, 1.4]);
+    fn run_with_other_settings_or_trouble_does_not_widen_the_noise() {
+        let reports = daily(&[1.0, 5.0, 1.0, 1.0, 1.4]);
         assert_eq!(figure(&reports, "renew p50").finding, Finding::Usual);
-        reports[1].environment.cores = Some(1);
-        reports[3].faults = full(Anomalies::default()).faults;
-        assert_eq!(figure(&reports, "renew p50").finding, Finding::Worse);
+        let changes: [fn(&mut Report); 4] = [
+            |report| report.environment.cores = Some(1),
+            |report| report.faults = full(Anomalies::default()).faults,
+            |report| report.own.other_cpu_percent = Some(190.0),
+            |report| report.own.stalls.count = 1,
+        ];
+        for change in changes {
+            let mut reports = reports.clone();
+            change(&mut reports[1]);
+            assert_eq!(figure(&reports, "renew p50").finding, Finding::Worse);
+        }
+    }
+
+    #[test]
+    fn run_that_is_named_twice_counts_once() {
+        assert_eq!(figure(&vec![run(1, 1.0); 4], "renew p50").points.len(), 1);
     }
 
     #[test]

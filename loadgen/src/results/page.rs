@@ -76,7 +76,7 @@ fn html(data: &Value) -> String {
     let style = concat!(
         include_str!("../../../dashboards/uplot/uPlot.min.css"),
         include_str!("../../../dashboards/page.css"),
-        include_str!("../../../dashboards/report/history.css")
+        include_str!("../../../dashboards/report/report.css")
     );
     let uplot = concat!(
         "/*\n",
@@ -163,8 +163,7 @@ mod tests {
         assert!(after.join("report.html").exists() && !before.join("report.html").exists());
         let pair = std::fs::read_to_string(after.join("comparison.html")).unwrap();
         assert!(pair.contains(r#""figure":"p50""#), "the figures of both are compared");
-        for (paths, trend) in [(vec![after.clone(), after.clone(), before.clone()], false), (vec![after.clone()], true)]
-        {
+        for (paths, trend) in [(vec![after.clone(), after.clone(), before], false), (vec![after], true)] {
             let page = paths[paths.len() - 1].join("trend.html");
             command(&PageArgs { paths, trend, html: None }).unwrap();
             assert!(std::fs::read_to_string(page).unwrap().contains(r#""name":"renew p50""#));

@@ -17,7 +17,7 @@ use crate::support::duration;
 use crate::support::units::{bytes, plural, time};
 
 /// The fewest points for a trend.
-const POINTS: usize = 30;
+pub(crate) const POINTS: usize = 30;
 /// The most points for the slope, since the number of pairs grows with the square. Above it, neighbours are joined to their
 /// medians.
 const MOST: usize = 200;

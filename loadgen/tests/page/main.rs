@@ -273,6 +273,8 @@ async fn trend_names_the_figures_of_the_last_run_that_left_their_noise() {
     let of_day = |day: u32| {
         let mut report = read(&run("outage"));
         report["started_at"] = json!(format!("2027-01-0{day}T02:00:00Z"));
+        report["own"]["other_cpu_percent"] = json!(0.0);
+        report["own"]["stalls"]["count"] = json!(0);
         // Only the last run keeps its outage.
         if day < 4 {
             report["faults"] = json!([]);

@@ -74,18 +74,23 @@ fn difference(what: &str, values: [Option<&Value>; 2]) -> Option<String> {
     (was != is).then(|| format!("{what}: {was} before, {is} after"))
 }
 
+/// The CPU of other work, if it took too much of the machine.
+pub(crate) fn crowding(report: &Report) -> Option<f64> {
+    let most = report.environment.cores? as f64 * 100.0 * CROWDED;
+    report.own.other_cpu_percent.filter(|other| *other > most)
+}
+
 /// What has changed the figures of one run. Each reads on from "the run".
 pub(crate) fn disturbances(report: &Report) -> Vec<String> {
     let stalls = &report.own.stalls;
-    let share = report.environment.cores.map(|cores| cores as f64 * 100.0 * CROWDED);
-    let crowded = report.own.other_cpu_percent.zip(share).filter(|(other, share)| other > share);
+    let crowded = crowding(report);
     let all = [
         (report.interrupted, "was interrupted".to_owned()),
         (report.duration_ns == 0, "measured nothing".to_owned()),
         (faults(report) > 0, format!("had {}", plural(faults(report), "fault", "faults"))),
         (
             crowded.is_some(),
-            format!("shared its machine with work that took {} of a core", percent(crowded.map_or(0.0, |c| c.0))),
+            format!("shared its machine with work that took {} of a core", percent(crowded.unwrap_or_default())),
         ),
         (stalls.count > 0, format!("stood still itself for {}, which is in its latencies", time(stalls.total_ns))),
     ];

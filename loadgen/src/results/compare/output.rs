@@ -12,14 +12,19 @@ use crate::support::units::count;
 
 const COLUMNS: [&str; 7] = ["operation", "figure", "before", "after", "ratio", "interval", "result"];
 
+/// The sentence names this many of the worse figures. The table has all.
+const NAMED_FIGURES: usize = 5;
+
 impl Comparison {
     /// The result in one sentence.
     fn sentence(&self) -> String {
         let named = |row: &Row| format!("{} {} ({}, then {})", row.of, row.figure, row.before.text, row.after.text);
-        let worse: Vec<String> = self.worse().map(named).collect();
+        let worse: Vec<String> = self.worse().take(NAMED_FIGURES).map(named).collect();
+        let more = self.worse().count() - worse.len();
+        let more = if more > 0 { format!(", and {more} more") } else { String::new() };
         let found = match worse.is_empty() {
             true => "nothing is worse".to_owned(),
-            false => format!("the later run is worse in {}", worse.join(", ")),
+            false => format!("the later run is worse in {}{more}", worse.join(", ")),
         };
         let advice = match self.only_advice.is_empty() {
             true => "",

@@ -50,7 +50,14 @@ fn compared(report: &Report, strategy: Strategy) -> Option<String> {
     let times = shown(&times(own, reference))?;
     let unanswered = match [own, reference].map(|op| op.arrivals.unanswered()) {
         [0, 0] => String::new(),
-        [own, reference] => format!("; {} and {} got no answer", count(own), count(reference)),
+        [own, reference] => {
+            format!(
+                "; without an answer: {} of its listings, and {} of {}'s",
+                count(own),
+                count(reference),
+                other.name()
+            )
+        }
     };
     Some(format!("{}: p50 {times} times {}'s{unanswered}", strategy.name(), other.name()))
 }
@@ -132,7 +139,7 @@ mod tests {
         let lines = of(&report);
         let expected = [
             "leader: of 20,000, none short, none double, 2.4 % old; 1.00 requests each, 0.073 leader reads",
-            "leader: p50 1.50 times naive's; 98 and 98 got no answer",
+            "leader: p50 1.50 times naive's; without an answer: 98 of its listings, and 98 of naive's",
             "naive: of 20,000, 74.1 % short, none double, <0.1 % old; 1.00 requests each, 0.000 leader reads",
         ];
         assert_eq!(lines, expected);

@@ -68,7 +68,7 @@ Examples:
 #[command(after_help = EXAMPLES)]
 pub(crate) struct SoakArgs {
     /// Runs real nodes under the load of `loadgen chaos --healthy`, and watches them and their brokers. It has 24 seats by default.
-    #[arg(long, conflicts_with_all = ["nodes", "heartbeat", "claimers", "leak", "url", "floor"])]
+    #[arg(long, conflicts_with_all = ["nodes", "heartbeat", "claimers", "leak", "url", "creds", "tls_ca", "floor"])]
     #[serde(skip)]
     pub(crate) real_nodes: bool,
     /// Messages to the real nodes, each to a random seat; defaults to 3/s.

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use engine::env::Instant;
+use engine::env::{Env, Instant};
 use engine::store::nats::Nats;
+use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 use serde_json::Value;
 use testbed::process;
@@ -113,7 +114,7 @@ impl NodeSoak {
         let mut windows = BTreeMap::<u32, CpuWindow>::new();
         loop {
             let at = env.now();
-            let fixed_work = fixed_work(env);
+            let fixed_work = cpu_of_fixed_work(env);
             let mut sample = |owner: String, pid: u32, memory: Watched| {
                 let point = |kind: Watched, value: Option<f64>| {
                     value.into_iter().for_each(|value| self.series.point(&owner, kind, at, value));
@@ -157,6 +158,14 @@ impl NodeSoak {
             env.sleep_until(at + PERIOD).await;
         }
     }
+}
+
+/// The CPU time of a fixed computation. Its wall time would include waits for a core, which cost the nodes no CPU.
+fn cpu_of_fixed_work(env: &Env) -> Duration {
+    let used = || Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
+    let before = used();
+    fixed_work(env);
+    used().saturating_sub(before)
 }
 
 /// The memory of a process without the files that it maps, such as its program.
@@ -228,8 +237,6 @@ impl Scenario for NodeSoak {
 
 #[cfg(test)]
 mod tests {
-    use engine::env::Env;
-
     use super::*;
     use crate::cli::tests::parse;
 

@@ -8,12 +8,12 @@ use engine::env::Instant;
 use parking_lot::Mutex;
 
 use crate::measure::stats::spread;
-use crate::results::trend::{Finding, Limit, Trend, Unit};
+use crate::results::trend::{Finding, Limit, POINTS, Trend, Unit};
 
 /// The sampling interval.
 pub(super) const PERIOD: Duration = Duration::from_secs(1);
 
-/// The most points of a series. Beyond them, every second one is discarded.
+/// The most points of a series. Beyond them, every second one is discarded, and half as many are kept from then on.
 const POINTS_MAX: usize = 4096;
 
 /// The summary names this many of the series that grew within their limits.
@@ -51,6 +51,22 @@ struct Series {
     owner: String,
     watched: Watched,
     points: Vec<(Duration, f64)>,
+    /// How many samples there were. Every `stride`th one is a point, so that the points cover a long run evenly.
+    samples: usize,
+    stride: usize,
+}
+
+impl Series {
+    fn add(&mut self, at: Duration, value: f64) {
+        if self.samples.is_multiple_of(self.stride) {
+            self.points.push((at, value));
+        }
+        self.samples += 1;
+        if self.points.len() > POINTS_MAX {
+            self.points = self.points.iter().copied().step_by(2).collect();
+            self.stride *= 2;
+        }
+    }
 }
 
 /// All series of a soak. They exist from the start, so that one without points is noticed.
@@ -66,7 +82,13 @@ impl AllSeries {
 
     /// Creates the series of one process.
     pub(super) fn expect(&self, owner: &str, kinds: &[Watched]) {
-        let series = |watched: &Watched| Series { owner: owner.to_owned(), watched: *watched, points: Vec::new() };
+        let series = |watched: &Watched| Series {
+            owner: owner.to_owned(),
+            watched: *watched,
+            points: Vec::new(),
+            samples: 0,
+            stride: 1,
+        };
         self.all.lock().extend(kinds.iter().map(series));
     }
 
@@ -74,10 +96,8 @@ impl AllSeries {
     pub(super) fn point(&self, owner: &str, kind: Watched, at: Instant, value: f64) {
         let mut all = self.all.lock();
         let is_it = |series: &&mut Series| series.owner == owner && series.watched.name == kind.name;
-        let Some(series) = all.iter_mut().find(is_it) else { return };
-        series.points.push((at.since(self.origin), value));
-        if series.points.len() > POINTS_MAX {
-            series.points = series.points.iter().copied().step_by(2).collect();
+        if let Some(series) = all.iter_mut().find(is_it) {
+            series.add(at.since(self.origin), value);
         }
     }
 
@@ -86,7 +106,7 @@ impl AllSeries {
         let from = from.since(self.origin);
         let to = to.since(self.origin);
         let all = self.all.lock();
-        let trend = |Series { owner, watched, points }: &Series| {
+        let trend = |Series { owner, watched, points, .. }: &Series| {
             let points: Vec<_> = points.iter().filter(|(at, _)| (from..to).contains(at)).copied().collect();
             Trend::of(&format!("{owner} {}", watched.name), &watched.limit_for(&points), &points, to - from, all.len())
         };
@@ -110,6 +130,10 @@ pub(super) fn remarks(trends: &[Trend]) -> Vec<String> {
     let mut lines =
         vec![format!("growth: {rising} series rising, {unmeasured} unmeasured, {undecided} undecided, {flat} flat")];
 
+    if unmeasured > 0 {
+        lines[0] += &format!("; a trend needs {POINTS} points, one a second, over half of the run");
+    }
+
     let mut largest_first: Vec<&Trend> = trends.iter().collect();
     let share = |trend: &Trend| trend.share_of_limit().unwrap_or_default();
     largest_first.sort_by(|a, b| share(b).total_cmp(&share(a)));
@@ -120,8 +144,8 @@ pub(super) fn remarks(trends: &[Trend]) -> Vec<String> {
     }));
     let grown = passing.into_iter().filter(|trend| share(trend) > 0.0).take(NAMED_GROWTHS);
     lines.extend(grown.filter_map(|trend| {
-        let finding = if trend.finding == Finding::Flat { "flat" } else { "undecided" };
-        Some(format!("{}: {finding}: grew by {}", trend.series, trend.growth_in_words()?))
+        let finding = if trend.finding == Finding::Flat { "flat: grew" } else { "undecided: may have grown" };
+        Some(format!("{}: {finding} by {}", trend.series, trend.growth_in_words()?))
     }));
     lines
 }

@@ -72,7 +72,7 @@ fn summary_states_what_grew_and_by_how_much() {
         _ => Some(7.0),
     });
     let expected = [
-        "growth: 1 series rising, 1 unmeasured, 0 undecided, 4 flat",
+        "growth: 1 series rising, 1 unmeasured, 0 undecided, 4 flat; a trend needs 30 points, one a second, over half of the run",
         "n1 consumers: RISING: grew by 100 in 1m40s, of 4 allowed",
         "n1 subscriptions: UNMEASURED: 0 points in 0s",
         "n1 memory: flat: grew by 12.0 MB in 1m40s, of 48.0 MB allowed",
@@ -91,13 +91,15 @@ fn cpu_may_grow_by_a_share_of_its_level() {
 }
 
 #[test]
-fn a_long_soak_keeps_its_ends() {
+fn soak_of_a_day_has_points_evenly_from_its_warm_up_on() {
     let origin = Env::seeded(1).now();
     let series = AllSeries::new(origin);
     series.expect(GENERATOR, &[TASKS]);
-    (0..20_000).for_each(|second| series.point(GENERATOR, TASKS, origin + S * second, 5.0));
-    let tasks = &series.trends(origin, origin + S * 20_000)[0];
-    assert!(tasks.points < 4097 && tasks.watched_ns > 19_000_000_000_000, "{tasks:?}");
+    (0..86_400).for_each(|second| series.point(GENERATOR, TASKS, origin + S * second, 5.0));
+    let between = |from: u32, to: u32| series.trends(origin + S * from, origin + S * to).remove(0);
+    let whole = between(300, 86_400);
+    assert!(whole.finding == Finding::Flat && whole.points <= 4096, "{whole:?}");
+    assert_eq!(between(0, 43_200).points, between(43_200, 86_400).points);
 }
 
 #[test]
@@ -105,6 +107,7 @@ fn flags_of_the_other_load_are_refused() {
     senseless::<SoakArgs>(&[
         ("--real-nodes --nodes 5", "--nodes", "cannot be used with"),
         ("--real-nodes --url nats://127.0.0.1", "--url", "cannot be used with"),
+        ("--real-nodes --creds x.creds", "--creds", "cannot be used with"),
         #[cfg(feature = "rollout")]
         ("--rate 5/s", "--real-nodes", "required"),
     ]);

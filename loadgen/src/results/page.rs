@@ -104,6 +104,12 @@ fn html(data: &Value) -> String {
 fn readable(report: &Report) -> Value {
     let mut value = serde_json::to_value(report).expect("a report always serialises");
     value["seed"] = report.seed.to_string().into();
+    // The page finds a step's unanswered renewals beside its latencies.
+    let evidence = report.params.get("evidence").and_then(Value::as_array).into_iter().flatten();
+    let steps = value.pointer_mut("/params/sizing/steps").and_then(Value::as_array_mut).into_iter().flatten();
+    for (step, evidence) in steps.filter_map(Value::as_object_mut).zip(evidence) {
+        step.insert("renew_unanswered".to_owned(), evidence["renew_unanswered"].clone());
+    }
     // The page does not draw these results, and would list them among the settings.
     if let Some(params) = value["params"].as_object_mut() {
         params.retain(|name, _| !["traffic", "resizes", "log_events", "evidence"].contains(&name.as_str()));

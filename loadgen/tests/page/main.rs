@@ -186,6 +186,13 @@ async fn size_page_claims_only_what_was_proved() {
     });
     assert_contains(&text_of(&browser, &slow_after_loss).await, &["✓ kept", "✗ missed"]);
 
+    let with_outage = changed(|report| {
+        let steps = report["params"]["sizing"]["steps"].as_array().unwrap().len();
+        report["params"]["evidence"] = vec![json!({"renew_unanswered": 1234}); steps].into();
+    });
+    let parts = ["without 1,234 that got no answer", "ignores that 1,234 got no answer", "\t1,234\t"];
+    assert_contains(&text_of(&browser, &with_outage).await, &parts);
+
     let busy = changed(|report| {
         (report["slos"], report["ops"], report["own"]["other_cpu_percent"]) = (json!([]), json!({}), Value::Null);
         (report["verdict"], report["anomalies"]["epochs_reused"]) = (json!("ok"), json!(0));

@@ -290,7 +290,9 @@ impl Size {
             if !is_up {
                 let within = duration::format(fleet.up_within());
                 let step = growing.fail(format!("not all seats came up within {within}"));
-                return Ok(Some(self.record(step, Evidence { is_clear: true, ..Evidence::default() })));
+                let renew_unanswered = step::unanswered_renewals(run);
+                let evidence = Evidence { is_clear: true, renew_unanswered, ..Evidence::default() };
+                return Ok(Some(self.record(step, evidence)));
             }
             run.before(run.env.now() + SETTLE).await;
         }

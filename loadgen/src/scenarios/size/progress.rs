@@ -92,7 +92,7 @@ impl<'a> Progress<'a> {
         self.slos.iter().all(|slo| slo.judge_recorded(&measurements, &recorded).measured.is_some())
     }
 
-    pub(super) fn evidence(&self, step: &Step, noise: Noise) -> Evidence {
+    pub(super) fn evidence(&self, step: &Step, noise: Noise, renew_unanswered: u64) -> Evidence {
         let missed = || step.slos.iter().zip(&self.tails).filter(|(slo, _)| !slo.met).map(|(_, tail)| tail.as_ref());
         let is_clear = match step.verdict {
             StepVerdict::Holds => self.tails().all(Tail::clearly_holds),
@@ -108,6 +108,13 @@ impl<'a> Progress<'a> {
         // A tenth more, because a short step shows the rate of bursts only roughly.
         let minutes_needed =
             times.map(|times| (times * 1.1 * (step.end_ns - step.start_ns) as f64 / 60e9).ceil() as u64);
-        Evidence { is_clear, minutes_needed, is_close: self.tails().any(Tail::is_close), misses_repeatedly, noise }
+        Evidence {
+            is_clear,
+            minutes_needed,
+            is_close: self.tails().any(Tail::is_close),
+            misses_repeatedly,
+            noise,
+            renew_unanswered,
+        }
     }
 }

@@ -128,9 +128,6 @@ pub struct Step {
     pub other_cpu_percent: Option<f64>,
     /// The brokers on this machine.
     pub brokers: Vec<BrokerLoad>,
-    /// Renewals without a yes or a no, which `renew` leaves out. Reports up to release 0.4.0 lack it.
-    #[serde(default)]
-    pub renew_unanswered: Option<u64>,
 }
 
 /// Why a size was measured.

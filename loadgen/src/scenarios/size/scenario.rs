@@ -171,7 +171,9 @@ impl Scenario for Size {
     fn summary(report: &Report, style: &Style) -> Option<String> {
         let sizing = report.params.get("sizing").cloned().and_then(|sizing| serde_json::from_value(sizing).ok())?;
         let notes = notes::lines(&report.params);
-        Some(sentence::summary(&sizing, report.findings.anomalies.ops_unsettled, &notes, style.colour))
+        let evidence = report.params.get("evidence").and_then(Value::as_array).into_iter().flatten();
+        let unanswered: Vec<u64> = evidence.map_while(|step| step["renew_unanswered"].as_u64()).collect();
+        Some(sentence::summary(&sizing, &unanswered, report.findings.anomalies.ops_unsettled, &notes, style.colour))
     }
 
     fn remarks(report: &Report) -> Vec<String> {

@@ -1,17 +1,17 @@
 //! The result in words.
 
-use super::result::{Answer, Limit, LostBroker, Resource, Sizing, Stage, Step, StepVerdict};
+use super::result::{Answer, Limit, LostBroker, Resource, Sizing, Step, StepVerdict};
 use super::{Work, step};
 use crate::results::report::Judged;
 use crate::results::table::table;
-use crate::support::units::{count, percent, plural, time};
+use crate::support::units::{count, percent, time};
 
 /// The answer as a sentence or two, with the figures between asterisks.
 pub(super) fn sentence(sizing: &Sizing, work: Work) -> String {
     let Sizing { answer, seats, too_many, steps, .. } = sizing;
     let seats = seats.map(count).unwrap_or_default();
     let level = level(sizing, work);
-    let result = match answer {
+    match answer {
         Answer::Carries => {
             format!("This cluster carries **{seats} seats**{level}{}.{}", lost(sizing), beyond(sizing))
         }
@@ -33,28 +33,16 @@ pub(super) fn sentence(sizing: &Sizing, work: Work) -> String {
             };
             format!("**No answer**: {why}.{held}")
         }
-    };
-    result + &unanswered(sizing)
-}
-
-/// A size can hold although a few renewals got no answer.
-fn unanswered(sizing: &Sizing) -> String {
-    let is_proof = |step: &&Step| Some(step.seats) == sizing.seats && step.stage != Stage::BrokerLost;
-    match sizing.steps.iter().rfind(is_proof) {
-        Some(Step { seats, renew_unanswered: Some(unanswered @ 1..), .. }) => {
-            format!(" At {} seats, {} got no answer.", count(*seats), plural(*unanswered, "renewal", "renewals"))
-        }
-        _ => String::new(),
     }
 }
 
 /// The most steps with a row; the last ones matter most.
 const STEPS: usize = 15;
 
-/// The steps in a table, the notes, and the sentence at the end.
-pub(super) fn summary(sizing: &Sizing, unsettled: u64, notes: &[String], colour: bool) -> String {
+/// The steps in a table, the notes, and the sentence at the end. `unanswered` has the renewals without an answer in each step.
+pub(super) fn summary(sizing: &Sizing, unanswered: &[u64], unsettled: u64, notes: &[String], colour: bool) -> String {
     let of_a_core = |cpu: Option<f64>| cpu.map_or_else(|| "-".to_owned(), percent);
-    let row = |step: &Step| {
+    let row = |(index, step): (usize, &Step)| {
         let brokers: Option<f64> = step.brokers.iter().map(|broker| broker.cpu_percent).sum();
         let [p50, p99] = [step.renew.p50_ns, step.renew.p99_ns].map(|ns| ns.map_or_else(|| "-".to_owned(), time));
         let verdict = if step.verdict == StepVerdict::Holds { "holds".to_owned() } else { reason(step) };
@@ -64,14 +52,14 @@ pub(super) fn summary(sizing: &Sizing, unsettled: u64, notes: &[String], colour:
             step.stage.name().replace('_', " "),
             p50,
             p99,
-            step.renew_unanswered.map_or_else(|| "-".to_owned(), count),
+            unanswered.get(index).copied().map_or_else(|| "-".to_owned(), count),
             count(step.answers_per_second as u64),
             cores,
             verdict,
         ]
     };
     let room = STEPS.saturating_sub(notes.len());
-    let rows = sizing.steps.iter().skip(sizing.steps.len().saturating_sub(room)).map(row);
+    let rows = sizing.steps.iter().enumerate().skip(sizing.steps.len().saturating_sub(room)).map(row);
     let header = ["seats", "step", "renew p50", "p99", "no answer", "answers/s", "brokers' CPU", "result"];
     let steps = if sizing.steps.is_empty() { String::new() } else { table(header.iter(), rows) + "\n\n" };
     let mut facts: String = notes.iter().flat_map(|note| [note, "\n"]).collect();
@@ -151,7 +139,7 @@ fn disturbance(sizing: &Sizing) -> String {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use super::super::result::{Before, Load};
+    use super::super::result::{Before, Load, Stage};
     use super::super::step::tests::slow;
     use super::*;
 
@@ -181,14 +169,6 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn size_that_held_states_its_unanswered_renewals() {
-        let mut sizing = found();
-        sizing.steps.push(Step { seats: 12_000, stage: Stage::Prove, renew_unanswered: Some(7), ..slow() });
-        let sentence = sentence(&sizing, Work::Nodes);
-        assert!(sentence.ends_with(" first. At 12,000 seats, 7 renewals got no answer."), "{sentence}");
-    }
-
-    #[test]
     fn a_size_found_is_one_sentence_with_its_limit() {
         let carries = "This cluster carries **12,000 seats** at renew p99 < 50 ms, also with one broker lost.";
         says(&format!("{carries} At 14,000 the **disk of n2**, which leads `leases`, fills up first."), |_| {});
@@ -211,12 +191,13 @@ pub(super) mod tests {
         let mut sizing = found();
         sizing.sentence = sentence(&sizing, Work::Nodes);
         sizing.steps = vec![slow(); 40];
-        let text = summary(&sizing, 0, &[], false);
+        let text = summary(&sizing, &Vec::from_iter(7_000..7_040), 0, &[], false);
+        assert!(text.contains(" 7,039 ") && !text.contains(" 7,000 "), "{text}");
         assert!(text.lines().count() <= 20 && text.ends_with("\n\nThis cluster carries 12,000 seats at renew p99 < 50 ms, also with one broker lost. At 14,000 the disk of n2, which leads `leases`, fills up first.\n"), "{text}");
         assert!(text.contains("14,000") && text.contains("81.0 ms") && text.contains("60.0 %"), "{text}");
-        assert!(summary(&sizing, 0, &[], true).contains("\x1b[1m12,000 seats\x1b[0m"));
+        assert!(summary(&sizing, &[], 0, &[], true).contains("\x1b[1m12,000 seats\x1b[0m"));
         sizing.before.synced_write_ns = Some(210_000);
-        let text = summary(&sizing, 3, &[], false);
+        let text = summary(&sizing, &[], 3, &[], false);
         assert!(text.lines().count() <= 20 && text.contains(" took 210 us.\n") && text.contains(": 3.\n"), "{text}");
     }
 

@@ -164,7 +164,7 @@ impl<'a> Measuring<'a> {
         let mut noise = readings.noise(!step.brokers.is_empty(), cores());
         // Other work interrupts the fixed computation.
         noise.fixed_work_ns.take_if(|_| is_disturbed(step.other_cpu_percent, cores()));
-        let evidence = progress.evidence(&step, noise);
+        let evidence = progress.evidence(&step, noise, unanswered_renewals(run));
         (step, evidence)
     }
 
@@ -219,7 +219,6 @@ impl<'a> Measuring<'a> {
             generator_cpu_percent: sampler.own(from, to).cpu_percent_mean,
             other_cpu_percent,
             brokers: sampler.servers(from, to).into_iter().map(broker).collect(),
-            renew_unanswered: renew.map(|op| op.arrivals.unanswered()),
         }
     }
 }
@@ -230,6 +229,11 @@ pub(super) fn cores() -> usize {
 
 fn sum(measurements: &Measurements, of: impl Fn(&Arrivals) -> u64) -> u64 {
     measurements.ops.values().map(|op| of(&op.arrivals)).sum()
+}
+
+/// The renewals of the current step without a yes or a no.
+pub(super) fn unanswered_renewals(run: &Run) -> u64 {
+    Arrivals::from(run.recorder.op("renew").step_counts()).unanswered()
 }
 
 /// Leases whose renewals came too late.
@@ -328,7 +332,6 @@ pub(super) mod tests {
             why: vec!["renew p99 was 81.0 ms".to_owned()],
             slos: vec![slo],
             renew: Percentiles { p99_ns: Some(81_000_000), ..Percentiles::default() },
-            renew_unanswered: Some(0),
             answers_per_second: 2_000.0,
             generator_late_ns: Some(1_000_000),
             generator_cpu_percent: Some(20.0),

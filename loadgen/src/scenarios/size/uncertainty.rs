@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::noise::{self, Noise};
 use super::result::{Answer, Sizing, Stage, Step, StepVerdict};
-use crate::support::units::count;
+use crate::support::units::{count, plural};
 
 /// What supports the verdict of a step. The report has one for each step, under `params.evidence`.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -21,6 +21,8 @@ pub(super) struct Evidence {
     /// See [`super::tail::Tail::misses_repeatedly`].
     #[serde(skip)]
     pub(super) misses_repeatedly: bool,
+    /// Renewals without a yes or a no, which the step's latencies leave out.
+    pub(super) renew_unanswered: u64,
     #[serde(flatten)]
     pub(super) noise: Noise,
 }
@@ -44,6 +46,12 @@ pub(super) fn sentence(sizing: &Sizing, range: Option<[u64; 2]>, evidence: &[Evi
         text += &format!(" The limit is between **{least} and {most} seats**.");
     }
     text.extend(contradiction(sizing));
+    // A size can hold although a few renewals got no answer.
+    let held = steps().rfind(|(step, _)| Some(step.seats) == sizing.seats && step.stage != Stage::BrokerLost);
+    if let Some((step, evidence)) = held.filter(|(_, evidence)| evidence.renew_unanswered > 0) {
+        let renewals = plural(evidence.renew_unanswered, "renewal", "renewals");
+        text += &format!(" At {} seats, {renewals} got no answer.", count(step.seats));
+    }
     let proof = steps().rfind(|(step, _)| step.stage == Stage::Prove).filter(|_| sizing.answer != Answer::None);
     if let Some((step, evidence)) = proof.filter(|(_, evidence)| !evidence.is_clear) {
         let least = evidence.minutes_needed.map(|minutes| format!(" to {minutes}m or more")).unwrap_or_default();
@@ -105,6 +113,14 @@ mod tests {
         let text =
             sentence(&Sizing { steps: steps.into(), ..found() }, None, &[Evidence::default(), Evidence::default()]);
         assert_eq!(text, " With one broker lost the verdict is not clear: 1 of 2 tries missed.");
+    }
+
+    #[test]
+    fn size_that_held_states_its_unanswered_renewals() {
+        let steps = vec![Step { seats: 12_000, verdict: StepVerdict::Holds, stage: Stage::Prove, ..slow() }];
+        let evidence = Evidence { is_clear: true, renew_unanswered: 7, ..Evidence::default() };
+        let text = sentence(&Sizing { steps, ..found() }, None, &[evidence]);
+        assert_eq!(text, " At 12,000 seats, 7 renewals got no answer.");
     }
 
     #[test]

@@ -24,6 +24,13 @@ const operation = (name) => name === "renew" ? "renewals" : `\`${name}\` operati
 /* The kinds of wrong answers that occurred, with their counts. `ops_unsettled` counts missing answers. */
 const wrong_answers = (run) => Object.entries(run.anomalies).filter(([name, times]) => times > 0 && name !== "ops_unsettled");
 
+/* The answer of a search is the headline. Its further sentences stand below that. */
+const size_sentences = (run) => run.params.sizing?.sentence.split(/(?<=\.) (?=[A-Z\d])/) ?? [];
+function size_details(run) {
+  const [, ...details] = size_sentences(run);
+  return details.length ? `<p>${marked(details.join(" "))}</p>` : "";
+}
+
 function answer(run) {
   const wrong = sum(wrong_answers(run).map(([, times]) => times));
   const missed = run.slos.filter((slo) => !slo.met).length;
@@ -34,7 +41,7 @@ function answer(run) {
     missed ? `**${plural(missed, "service level was", "service levels were")} missed.**` : "",
     wrong_checks ? `**${plural(wrong_checks, "check is", "checks are")} wrong.**` : "",
   ];
-  const result = run.params.sizing?.sentence ?? parts.filter(Boolean).join(" ");
+  const result = run.params.sizing ? size_sentences(run)[0] : parts.filter(Boolean).join(" ");
   return wrong > 0 ? `**${plural(wrong, "answer was", "answers were")} wrong**, so do not plan with these figures. ${result}` : result;
 }
 
@@ -190,7 +197,7 @@ function loads(run) {
 }
 
 function reach(run) {
-  if (!run.params.sizing?.steps.length) return "";
+  if (!run.params.sizing || sizes(run).length < 2) return "";
   return `${note("Each point is one size of the fleet. The latency is that of answered renewals, and the table below counts the others.")}
     <div class="chart" aria-label="Latency of renewals by number of seats"></div>`;
 }
@@ -452,7 +459,7 @@ function build() {
     const [title, html] = SECTIONS[name];
     return `<section id="${name}"><h2>${title}</h2>${row(html)}</section>`;
   };
-  page.innerHTML = `<header>${pair ? "<h1>Two runs side by side</h1>" : ""}${row((run, i) => heading(run, i) + summary(run) + warnings(run))}</header>${pair ? comparison() : ""}` +
+  page.innerHTML = `<header>${pair ? "<h1>Two runs side by side</h1>" : ""}${row((run, i) => heading(run, i) + size_details(run) + summary(run) + warnings(run))}</header>${pair ? comparison() : ""}` +
     section_order().map(section).join("");
   document.title = `${answer(RUNS.at(-1)).replace(/[*`]/g, "")} – loadgen`;
   for (const name of section_order()) {

@@ -145,7 +145,8 @@ function build_history(page, history) {
   const [first, last] = [runs[0], runs[runs.length - 1]];
   const is_changed = (/** @type {HistoryFigure} */ figure) => Number(["worse", "better"].includes(figure.finding));
   const varies = (/** @type {HistoryFigure} */ figure) => figure.unit === "ns" || figure.unit === "seats" || new Set(figure.points).size > 1;
-  const drawn = history.figures.filter(varies).sort((a, b) => is_changed(b) - is_changed(a));
+  const has_line = (/** @type {HistoryFigure} */ figure) => figure.points.filter((point) => typeof point === "number").length >= Math.min(2, runs.length);
+  const drawn = history.figures.filter(varies).filter(has_line).sort((a, b) => is_changed(b) - is_changed(a));
   const charts = drawn.map((figure) => `<div><h3>${text(figure.name)}</h3><div class="chart" aria-label="${text(figure.name)} in each run"></div></div>`);
   const judged = history.figures.length - figures_with(history, "cannot_tell").length;
   const sentence = history_sentence(history);
@@ -156,7 +157,7 @@ function build_history(page, history) {
   page.innerHTML = `<header><p class="about">loadgen ${text(last.scenario)} · ${text(first.started_at.slice(0, 10))} to ${text(last.started_at.slice(0, 10))}</p>
     <h1>${marked(sentence)}</h1>${cards}</header>
     <section><h2>The last run</h2>${history_figures(history)}</section>
-    <section><h2>Trends</h2>${note("The band is the noise. A percentile counts an operation without an answer as slower than any other. A count that never changed has no chart.")}
+    <section><h2>Trends</h2>${note("The band is the noise. A percentile counts an operation without an answer as slower than any other. A count that never changed has no chart, and neither has a figure that only one run measured.")}
     <div class="small-charts">${charts.join("")}</div></section>
     <section id="history-runs"><h2>Runs</h2>${history_runs(history)}</section>`;
   document.title = `${sentence.replaceAll("*", "")} – loadgen`;

@@ -179,6 +179,9 @@ impl Figure {
             (Point::Measured(value), Some(noise)) if value < noise.low.min(noise.usual / threshold) => below,
             (Point::Measured(_), Some(_)) => Finding::Usual,
         };
+        // Brokers that are away get few requests, and use little CPU.
+        let is_last_typical = runs.last().is_some_and(|run| run.is_typical);
+        let finding = if finding == Finding::Better && !is_last_typical { Finding::CannotTell } else { finding };
         Figure { name, unit, points, noise, finding }
     }
 }
@@ -296,6 +299,13 @@ mod tests {
         assert_eq!((json!(p99.points[3]), p99.finding), (json!("no_answer"), Finding::Worse));
         assert!(json!(p99.points[0]).is_f64());
         assert_eq!(figure(&reports, "operations without an answer").finding, Finding::Worse);
+    }
+
+    #[test]
+    fn run_with_an_outage_is_better_in_nothing() {
+        let mut reports = daily(&[1.0, 1.0, 1.0, 1.0, 0.5]);
+        reports[4].measurements.ops.get_mut("claim").unwrap().arrivals.scheduled += 100;
+        assert_eq!(figure(&reports, "renew p50").finding, Finding::CannotTell);
     }
 
     #[test]

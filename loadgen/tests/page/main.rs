@@ -88,7 +88,8 @@ async fn page_shows_the_figures_of_its_report() {
         }
         figures.extend(report["slos"].as_array().unwrap().iter().filter_map(|slo| time(&slo["measured"])));
         let size = &report["params"]["sizing"];
-        figures.extend(size["sentence"].as_str().map(|sentence| sentence.replace(['*', '`'], "")));
+        let sentences = size["sentence"].as_str().into_iter().flat_map(|sentences| sentences.split(". "));
+        figures.extend(sentences.map(|sentence| sentence.replace(['*', '`'], "")));
         figures
             .extend(size["steps"].as_array().into_iter().flatten().filter_map(|step| time(&step["renew"]["p99_ns"])));
         assert!(figures.len() > 20, "{figures:?}");

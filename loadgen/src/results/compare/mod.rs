@@ -237,6 +237,14 @@ impl Comparison {
             row.finding = Finding::of(ratio, threshold);
             found.rows.push(row);
         }
+        // An operation without an answer sends few requests, and leaves its latency out.
+        let unanswered =
+            |report: &Report, name: &str| report.measurements.ops.get(name).map(|op| op.arrivals.unanswered());
+        for row in found.rows.iter_mut().filter(|row| row.finding == Finding::Better) {
+            if unanswered(after, &row.of) > unanswered(before, &row.of) {
+                row.finding = Finding::CannotTell;
+            }
+        }
         found.rows.sort_by(|a, b| (&a.of, &a.figure).cmp(&(&b.of, &b.figure)));
         found
     }

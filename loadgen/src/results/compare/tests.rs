@@ -94,6 +94,17 @@ fn markdown_has_the_changes_first_and_escapes_the_texts_of_a_report() {
     assert!(folded.contains("\n| renew | requests | 1.000 | 1.000 | - | exact | same |\n"), "{text}");
 }
 
+#[test]
+fn operation_with_fewer_answers_is_not_called_faster() {
+    let mut later = run(1, 0.5);
+    later.measurements.ops.get_mut("renew").unwrap().arrivals.scheduled += 2_000;
+    let found = Comparison::of(&run(0, 1.0), &later);
+    assert_eq!(
+        [finding(&found, "renew", "p50"), finding(&found, "claim", "p50")],
+        [Finding::CannotTell, Finding::Better]
+    );
+}
+
 /// A run with a fault has no row for its unknown answers.
 #[test]
 fn sentence_states_the_unanswered() {

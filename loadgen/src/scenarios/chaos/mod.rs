@@ -100,7 +100,7 @@ pub(crate) struct ChaosArgs {
     seats: usize,
     /// Messages, each to a random seat.
     #[arg(long, value_name = "RATE", default_value = "3/s")]
-    rate: Rate,
+    pub(crate) rate: Rate,
     /// How long the lease of a seat lasts without a renewal.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::whole_seconds)]
     #[serde(serialize_with = "duration::serialize")]

@@ -32,6 +32,13 @@ pub(super) const OF_EXTERNAL_BROKERS: [Watched; 3] = [CONSUMERS, MESSAGES, REPLI
 #[cfg(feature = "rollout")]
 pub(super) const OF_NODE: [Watched; 3] = [NODE_MEMORY, FILES, CPU];
 
-/// The stored messages of real nodes grow by design: they keep each outcome for days.
+/// What a message may add to a broker's memory: its outcome and the records of its tool calls, and as much again in garbage.
 #[cfg(feature = "rollout")]
-pub(super) const OF_NODES_BROKER: [Watched; 5] = [BROKER_MEMORY, FILES, CPU, SUBSCRIPTIONS, CONSUMERS];
+const BROKER_BYTES_PER_MESSAGE: f64 = 2_500.0;
+
+/// The records of real nodes grow by design, because they keep each outcome for days. So their number is not watched.
+#[cfg(feature = "rollout")]
+pub(super) fn of_nodes_broker(messages_per_hour: u64) -> [Watched; 5] {
+    let memory = BROKER_MEMORY.plus_per_hour(messages_per_hour as f64 * BROKER_BYTES_PER_MESSAGE);
+    [memory, FILES, CPU, SUBSCRIPTIONS, CONSUMERS]
+}

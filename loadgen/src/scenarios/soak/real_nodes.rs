@@ -16,7 +16,7 @@ use serde_json::Value;
 use testbed::process;
 
 use super::SoakArgs;
-use super::limits::{BROKER_MEMORY, CONSUMERS, CPU, FILES, NODE_MEMORY, OF_NODE, OF_NODES_BROKER, SUBSCRIPTIONS};
+use super::limits::{BROKER_MEMORY, CONSUMERS, CPU, FILES, NODE_MEMORY, OF_NODE, SUBSCRIPTIONS, of_nodes_broker};
 use super::series::{self, AllSeries, PERIOD, Watched, open_files};
 use crate::harness::members::Members;
 use crate::harness::run::Run;
@@ -191,11 +191,12 @@ impl Scenario for NodeSoak {
     }
 
     fn new(args: NodeSoakArgs, run: Arc<Run>) -> NodeSoak {
+        let of_broker = of_nodes_broker(args.chaos.rate.within(Duration::from_hours(1)));
         let chaos = Chaos::new(args.chaos, run.clone()).with_warmup(args.warmup);
         let soak = NodeSoak { series: AllSeries::new(run.recorder.origin()), run, chaos };
         for name in soak.member_names() {
             soak.series.expect(&format!("node {name}"), &OF_NODE);
-            soak.series.expect(&format!("broker {name}"), &OF_NODES_BROKER);
+            soak.series.expect(&format!("broker {name}"), &of_broker);
         }
         soak
     }
@@ -254,6 +255,20 @@ mod tests {
             points.push(window.push(CpuReading { at: began + PERIOD * second, used, fixed_work }));
         }
         assert_eq!([29, 59, 119, 179].map(|second| points[second]), [None, Some(10e6), Some(10e6), Some(20e6)]);
+    }
+
+    #[tokio::test]
+    async fn broker_may_take_memory_for_each_message() {
+        let allowed_per_hour = |rate: &str| {
+            let hour = Duration::from_hours(1);
+            let args = NodeSoakArgs::of(parse(&format!("--real-nodes --rate {rate}")).unwrap(), 3, hour).unwrap();
+            let soak = NodeSoak::new(args, crate::harness::run::tests::run(&Env::seeded(1), &NodeSoak::ops(), hour));
+            let origin = soak.run.recorder.origin();
+            (0..60).for_each(|minute| soak.series.point("broker n1", BROKER_MEMORY, origin + hour * minute / 60, 1.0));
+            let trends = soak.trends(origin, origin + hour);
+            trends.into_iter().find(|trend| trend.series == "broker n1 memory").unwrap().limit
+        };
+        assert_eq!(["2/s", "10/s"].map(allowed_per_hour), [Some(146e6), Some(218e6)]);
     }
 
     #[test]

@@ -40,6 +40,12 @@ impl Watched {
         Watched { is_relative: true, ..self }
     }
 
+    /// The same with more growth allowed in each hour.
+    #[cfg(feature = "rollout")]
+    pub(super) const fn plus_per_hour(self, more: f64) -> Watched {
+        Watched { limit: Limit { per_hour: self.limit.per_hour + more, ..self.limit }, ..self }
+    }
+
     fn limit_for(&self, points: &[(Duration, f64)]) -> Limit {
         let values: Vec<f64> = points.iter().map(|(_, value)| *value).collect();
         let scale = spread(&values).filter(|_| self.is_relative).map_or(1.0, |(median, ..)| median);

@@ -3,12 +3,13 @@
 //! Deadlines follow the fastest recent writes. A standing queue delays those too, so thresholds of overload also remember
 //! much older ones. Reads no clock. Tests: in this file.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 
 use crate::env::Instant;

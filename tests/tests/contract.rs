@@ -159,6 +159,12 @@ contract! {
         claims_after_a_look_ahead_read_no_seat
         process_from_before_the_binding_sees_a_lease_end_at_its_ttl
     }
+    lease_many {
+        each_of_many_claims_has_its_own_answer
+        rivals_for_many_seats_get_each_seat_once
+        many_released_seats_are_read_together
+        claims_after_a_burst_with_a_timeout_are_not_sent
+    }
     lease_two_writes {
         seat_has_its_epoch_in_the_counter_until_its_next_write
         claim_guesses_what_the_last_one_found
@@ -200,6 +206,9 @@ contract! {
     }
     coordination {
         acquired_lease_renews_itself_until_it_is_released
+        many_acquired_leases_renew_themselves_and_keep_their_places
+        dropped_call_for_many_leases_releases_those_it_got
+        wait_for_a_free_lock_takes_two_writes
         dropped_lease_is_released
         second_task_of_a_process_is_refused
         lost_resolves_in_time_when_the_store_is_silent
@@ -534,6 +543,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("lease_delegated", include_str!("../src/cases/lease_delegated.rs")),
         ("lease_renew", include_str!("../src/cases/lease_renew.rs")),
         ("lease_bound", include_str!("../src/cases/lease_bound.rs")),
+        ("lease_many", include_str!("../src/cases/lease_many.rs")),
         ("lease_two_writes", include_str!("../src/cases/lease_two_writes.rs")),
         ("version_gate", include_str!("../src/cases/version_gate.rs")),
         ("opening", include_str!("../src/cases/opening.rs")),

@@ -26,7 +26,7 @@ use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Wri
 use futures_util::future::join_all;
 use kit::Hooked;
 use tests::exact::{Counts, Row, differences, parse, render};
-use tests::{Brokers, Watched, class, held, resource, terms};
+use tests::{Brokers, GATE_CLEAR_FOR, Watched, class, held, resource, terms};
 
 fn table() -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("costs.txt");
@@ -40,8 +40,11 @@ const TIMES: usize = 21;
 /// A charge has two writes, so only one in four has the lowest count of allocations. Of 21, too few would in 2 % of the runs.
 const CHARGES: usize = 81;
 
-/// How many seats `renew_all` renews and a listing lists.
+/// How many seats `renew_all` renews, `claim_all` claims and a listing lists.
 const SEATS: usize = 100;
+
+/// Repetitions of a burst of claims. Each has so many writes that its allocations vary by far less than a hundredth.
+const BURSTS: usize = 11;
 
 /// Writes to a bucket before any measurement, so that all its revisions have four digits.
 const WRITTEN: usize = 1000;
@@ -172,6 +175,7 @@ async fn count(env: &Env, store: Hooked<Nats, Watched>, jetstream: Jetstream, co
     let settings = Settings { prefix: config.prefix, replicas: config.replicas, retention: Default::default() };
     let budgets = Budgets::open(store, &settings).await.expect("the bucket opens");
     Box::pin(charges(&mut found, gauge, env, &budgets)).await;
+    Box::pin(bursts(&mut found, gauge, &leases)).await;
     found.rows
 }
 
@@ -269,6 +273,24 @@ async fn many<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
             counts
         })
         .await;
+}
+
+async fn bursts<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
+    let claim_all = async |burst: usize, owner: &str| {
+        let requests = Vec::from_iter((0..SEATS).map(|n| terms(leases, &format!("seat:b{burst:02}s{n:02}"), owner)));
+        // The burst guesses what this claim finds, and uses its new check of the gate.
+        gauge.jetstream.env().sleep(GATE_CLEAR_FOR).await;
+        held(leases, &terms(leases, &format!("seat:e{burst:02}"), "n1:1")).await;
+        let (claims, counts) = gauge.counted(leases.claim_all(&requests)).await;
+        let release = async |claim| {
+            let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
+            assert_eq!(leases.release(&lease).await, Ok(Release::Released));
+        };
+        join_all(claims.into_iter().map(release)).await;
+        counts
+    };
+    found.repeated(BURSTS, "claim 100 seats in a burst, fresh", async |n| claim_all(n, "n1:1").await).await;
+    found.repeated(BURSTS, "claim 100 seats in a burst, released", async |n| claim_all(n, "n2:1").await).await;
 }
 
 async fn records<B: Bucket>(found: &mut Found, gauge: &Gauge, bucket: &B) {

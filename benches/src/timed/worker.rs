@@ -8,6 +8,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
+use coordproto::answer;
 use coordproto::api::requests::Storage;
 use coordproto::key::{Class, Resource};
 use coordproto::lease::LeaseRequest;
@@ -21,7 +22,7 @@ use engine::slots::budgets::{Budgets, Caps};
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
 use engine::{slots, tasks};
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use jiff::Timestamp;
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
@@ -240,16 +241,17 @@ impl Fleet {
     }
 
     async fn claim(&self, seat: &str) -> Outcome<Lease> {
-        match self.leases.claim(&LeaseRequest::new(Resource::parse(seat)?, OWNER, TTL)).await? {
-            Claim::Held(lease) => Ok(lease),
-            other => Err(format!("{seat} was not granted: {other:?}").into()),
-        }
+        granted(self.leases.claim(&request(seat)?).await?)
     }
 
     async fn claim_fresh(&mut self, count: usize) -> Outcome<Vec<Lease>> {
         let seats: Vec<String> = (self.claimed..self.claimed + count).map(|n| format!("seat:s{n:05}")).collect();
         self.claimed += count;
-        try_join_all(seats.iter().map(|seat| self.claim(seat))).await
+        if let [seat] = &seats[..] {
+            return Ok(vec![self.claim(seat).await?]);
+        }
+        let requests: Vec<LeaseRequest> = seats.iter().map(|seat| request(seat)).collect::<Outcome<_>>()?;
+        self.leases.claim_all(&requests).await.into_iter().map(|claim| granted(claim?)).collect()
     }
 
     async fn renew_all(&self, held: &[Lease]) -> Outcome {
@@ -269,6 +271,29 @@ impl Fleet {
             other => return Err(format!("not stored: {other:?}").into()),
         }
         Ok(())
+    }
+}
+
+fn request(seat: &str) -> Outcome<LeaseRequest> {
+    Ok(LeaseRequest::new(Resource::parse(seat)?, OWNER, TTL))
+}
+
+fn granted(claim: Claim) -> Outcome<Lease> {
+    match claim {
+        Claim::Held(lease) => Ok(lease),
+        other => Err(format!("a seat was not granted: {other:?}").into()),
+    }
+}
+
+/// Stands in for `Leases::claim_all` in a base that lacks it. A type's own method takes precedence.
+#[allow(dead_code, reason = "only an older base uses it")]
+trait ClaimAll {
+    async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, answer::Error>>;
+}
+
+impl ClaimAll for Leases<Nats> {
+    async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, answer::Error>> {
+        join_all(requests.iter().map(|request| self.claim(request))).await
     }
 }
 

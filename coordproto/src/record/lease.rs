@@ -64,9 +64,9 @@ const ISSUED: &str = "issued";
 #[derive(Serialize, Deserialize)]
 struct Issued<'a> {
     claim: &'a str,
+    epoch: u64,
     /// The revision of the lease's record. A claim that starts again keeps its id, but not this.
     revision: u64,
-    epoch: u64,
 }
 
 /// A released record that names the revision of its counter.
@@ -185,7 +185,36 @@ impl<'a> EpochRecord<'a> {
     pub fn issue_to(&mut self, claim: &str, revision: u64) -> bool {
         let issued = serde_json::to_value(Issued { claim, revision, epoch: self.epoch });
         self.newer.insert(ISSUED.to_owned(), issued.expect("a string and two numbers always encode"));
-        self.newer.len() == 1
+        self.is_plain()
+    }
+
+    /// Whether the counter has no field of a newer build, other than that of [`EpochRecord::issue_to`].
+    pub fn is_plain(&self) -> bool {
+        self.newer.keys().all(|field| field == ISSUED)
+    }
+
+    /// The record that [`EpochRecord::issue_to`] would make, encoded. For a plain counter it builds no JSON value.
+    pub fn encode_issued_to(&self, claim: &str, revision: u64) -> Bytes {
+        #[derive(Serialize)]
+        struct Plain<'a> {
+            resource: &'a str,
+            epoch: u64,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            preferred: Option<&'a str>,
+            issued: Issued<'a>,
+        }
+        if !self.is_plain() {
+            let mut counter = self.clone();
+            counter.issue_to(claim, revision);
+            return counter.encode();
+        }
+        let issued = Issued { claim, epoch: self.epoch, revision };
+        super::encode(&Plain {
+            resource: &self.resource,
+            epoch: self.epoch,
+            preferred: self.preferred.as_deref(),
+            issued,
+        })
     }
 
     /// The epoch of the claim that won the lease's record at `revision`; `None` while that claim is under way.
@@ -241,6 +270,25 @@ mod tests {
         let wire = r#"{"resource":"seat:alpha","owner":"n1:9f","epoch":7,"ttl_ms":45000,"protocol":3,"preferred":"n1","meta":{"roles":["seats"]},"acquired_at":"2026-01-02T03:04:05Z"}"#;
         assert_eq!(record.encode(), wire);
         assert_eq!(LeaseRecord::decode(wire.as_bytes()).unwrap(), record);
+    }
+
+    #[test]
+    fn counter_is_encoded_as_if_it_had_been_issued() {
+        let counters = [
+            (r#"{"resource":"seat:a","epoch":4}"#, true),
+            (
+                r#"{"resource":"seat:\"","epoch":4,"preferred":"n1","issued":{"claim":"b","epoch":3,"revision":2}}"#,
+                true,
+            ),
+            (r#"{"resource":"seat:a","epoch":4,"minted_by":"n9"}"#, false),
+        ];
+        for (wire, is_plain) in counters {
+            let mut counter = EpochRecord::decode(wire.as_bytes()).unwrap();
+            assert_eq!(counter.is_plain(), is_plain, "{wire}");
+            let encoded = counter.encode_issued_to("c", 7);
+            assert_eq!(counter.issue_to("c", 7), is_plain, "{wire}");
+            assert_eq!(encoded, counter.encode());
+        }
     }
 
     #[test]

@@ -29,7 +29,7 @@ use coordproto::placement::Node;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use self::claims::Claims;
+use self::claims::{Answers, Claims};
 use self::map::Place;
 use self::messages::{Message, Messages, subject_of};
 pub use self::messages::{SUBJECT, announce_end};
@@ -39,7 +39,7 @@ use self::reports::Reports;
 use self::share::Groups;
 use self::sweep::Settling;
 use super::keeper::Lease;
-use super::{Acquire, Coordination, Error};
+use super::{Coordination, Error};
 use crate::broadcast::Message as Received;
 use crate::env::{Env, Instant};
 use crate::lease::LeaseView;
@@ -182,6 +182,7 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     /// The seats that this node holds, by name.
     seats: BTreeMap<String, HeldSeat<W::Held>>,
     claims: Claims,
+    answers: Answers<S>,
     releases: Arc<Releases<S>>,
     reports: Reports,
     placer: Placer,
@@ -209,7 +210,7 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     /// Seats that this node lost, and until when it leaves them to others.
     resting: HashMap<String, Instant>,
     /// Everything that runs in the background.
-    background: FuturesUnordered<BoxFuture<'static, BackgroundResult<S>>>,
+    background: FuturesUnordered<BoxFuture<'static, BackgroundResult>>,
     to_all_nodes: Messages,
     to_this_node: Messages,
     tick_at: Instant,
@@ -232,14 +233,12 @@ struct HeldSeat<H> {
 }
 
 /// The result of one piece of background work.
-enum BackgroundResult<S: Store> {
+enum BackgroundResult {
     Names(Result<BTreeSet<String>, Error>),
     Nodes(Result<Vec<LeaseView>, Error>),
     Seats(Result<HashMap<String, Place>, Error>),
-    Claimed {
-        seat: String,
-        answer: Result<Acquire<S>, Error>,
-    },
+    /// Every claim of a burst has sent its answer.
+    BurstEnded,
     Ended {
         seat: String,
         ended: Ended,
@@ -269,6 +268,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             is_leaving: false,
             seats: BTreeMap::new(),
             claims: Claims::default(),
+            answers: Answers::new(),
             releases: Arc::new(Releases::new(fleet.clone())),
             reports: Reports::default(),
             placer: Placer::default(),
@@ -307,6 +307,10 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 self.react(event);
                 Step::Reacted
             }
+            Some((seat, answer)) = self.answers.receiver.recv() => {
+                self.claimed(seat, answer);
+                Step::Reacted
+            }
             () = self.env.sleep_until(wake_at) => self.wake(),
             received = self.to_all_nodes.next() => self.receive(received),
             received = self.to_this_node.next() => self.receive(received),
@@ -343,12 +347,12 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
     }
 
-    fn react(&mut self, event: BackgroundResult<S>) {
+    fn react(&mut self, event: BackgroundResult) {
         match event {
             BackgroundResult::Names(names) => self.found_names(names),
             BackgroundResult::Nodes(nodes) => self.found_nodes(nodes),
             BackgroundResult::Seats(seats) => self.found_seats(seats),
-            BackgroundResult::Claimed { seat, answer } => self.claimed(seat, answer),
+            BackgroundResult::BurstEnded => {}
             BackgroundResult::Ended { seat, ended } => self.ended(seat, ended),
             BackgroundResult::Sent => self.messages_in_flight -= 1,
             BackgroundResult::ToSelf(message) => self.hear(message),

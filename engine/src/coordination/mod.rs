@@ -6,6 +6,7 @@
 // Rustdoc lists the methods in the order of these declarations.
 mod essentials;
 
+mod many;
 mod metrics;
 
 #[doc(hidden)]
@@ -33,7 +34,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::answer::Unknown;
+use coordproto::answer::{BadArgument, Unknown};
 use coordproto::api::info::ReplicaState;
 use coordproto::key::{Class, Resource};
 use coordproto::lease::LeaseRequest;
@@ -220,23 +221,34 @@ impl<S: Store> Coordination<S> {
         self.claim(None, request).await
     }
 
-    /// Claims a lease for a task of this process, and starts its renewals. A seat is claimed under `presence`, if
-    /// given.
     async fn claim(&self, presence: Option<&Handle>, request: Request) -> Result<Acquire<S>, Error> {
+        Ok(Box::pin(self.claim_and_keep(presence, &self.terms_of(request)?)).await?)
+    }
+
+    fn terms_of(&self, request: Request) -> Result<LeaseRequest, BadArgument> {
         let Request { name, ttl, preferred, status } = request;
         let resource = Resource::parse(&name)?;
-        let terms = LeaseRequest { preferred, meta: status, ..LeaseRequest::new(resource, &*self.0.owner, ttl) };
-        let reserved = match self.reserve_name(&name) {
+        Ok(LeaseRequest { preferred, meta: status, ..LeaseRequest::new(resource, &*self.0.owner, ttl) })
+    }
+
+    /// Claims a lease for a task of this process, and starts its renewals. A seat is claimed under `presence`, if
+    /// given.
+    async fn claim_and_keep(
+        &self,
+        presence: Option<&Handle>,
+        terms: &LeaseRequest,
+    ) -> Result<Acquire<S>, coordproto::answer::Error> {
+        let reserved = match self.reserve_name(terms.resource.name()) {
             Ok(reserved) => reserved,
             Err(refusal) => return Ok(Acquire::Refused(refusal)),
         };
         let options = ClaimOptions::with_own_meta(ClaimMode::Own);
         let claim = match presence {
-            Some(presence) => Box::pin(self.0.leases.claim_under_as(presence, &terms, options)).await,
-            None => Box::pin(self.0.leases.claim_as(&terms, options)).await,
+            Some(presence) => self.0.leases.claim_under_as(presence, terms, options).await,
+            None => self.0.leases.claim_as(terms, options).await,
         };
         Ok(match claim? {
-            Claim::Held(handle) => Acquire::Held(self.keep(handle, ttl, reserved)),
+            Claim::Held(handle) => Acquire::Held(self.keep(handle, terms.ttl, reserved)),
             Claim::Refused(refusal) => Acquire::Refused(refusal),
         })
     }

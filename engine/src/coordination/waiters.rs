@@ -249,7 +249,7 @@ impl<S: Store> WaitingRequest<'_, S> {
         let options = ClaimOptions::with_own_meta(self.mode);
         let claim = match first {
             Some(FirstInLine { waiter, cue }) => self.claim_as_first(waiter, cue, options).await?,
-            None => Box::pin(self.leases().claim_as(self.terms, options)).await?,
+            None => Box::pin(self.leases().claim_as(self.terms, options.bumping_first())).await?,
         };
         let reserved = reserved.filter(|_| matches!(claim, Claim::Held(_)));
         Ok(ClaimAnswer { claim, reserved })

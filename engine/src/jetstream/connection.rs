@@ -2,7 +2,6 @@
 //!
 //! Uses `async_nats`. Tests: `engine/tests/engine/jetstream.rs`.
 
-use std::collections::HashMap;
 use std::error::Error as _;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
@@ -14,6 +13,7 @@ use async_nats::connection::State;
 use async_nats::rustls::{self, AlertDescription};
 use async_nats::{Client, ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
 use coordproto::api::verdict::StreamWatermark;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -7,11 +7,12 @@ mod pressure;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Cause;
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -159,7 +160,7 @@ impl Flow {
         };
         let mut permit = Permit { flow: self, stream, kind, ticket, bytes, received: 0, asked, granted: asked };
         if let Some(admitted) = admitted {
-            let waited = self.env.within(by, admitted).await;
+            let waited = Box::pin(self.env.within(by, admitted)).await;
             permit.granted = self.env.now();
             // A write that is sent at its deadline would only be in doubt.
             if waited.is_err() || permit.granted >= by {

@@ -3,7 +3,6 @@
 //! Uses `reply_router`. Tests: `engine/tests/engine/jetstream.rs`.
 
 use std::future::poll_fn;
-use std::pin::pin;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -143,14 +142,14 @@ impl Jetstream {
                 break (sent, pending);
             }
             drop(pending);
-            self.released(Held::Requests, call.by).await.map_err(|cause| call.unsent(cause))?;
+            Box::pin(self.released(Held::Requests, call.by)).await.map_err(|cause| call.unsent(cause))?;
         };
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !self.connected() {
             return Err(call.unsent(Cause::Disconnected));
         }
+        let bytes = wire_len(&call.subject, call.headers.as_ref(), &call.payload) + reply.len();
         let sent = call.message(reply.clone());
-        let bytes = wire_len(&sent.subject, sent.headers.as_ref(), &sent.payload) + reply.len();
         self.hand_over(&call, &waiting, sent).await?;
         let meter = Meter::request();
         let counters = &self.desk().counters;
@@ -228,14 +227,15 @@ impl Jetstream {
     }
 
     /// Queues a message on the connection. Nothing is sent before that.
-    pub(super) async fn hand_over(
+    pub(super) fn hand_over(
         &self,
         call: &Call<'_>,
         waiting: &Waiting<'_>,
         message: OutboundMessage,
-    ) -> Result<(), Unknown> {
-        let mut handing = pin!(self.client().publish_message(message));
-        poll_fn(|context| {
+    ) -> impl Future<Output = Result<(), Unknown>> {
+        // This large future usually ends at its first poll. In a box, it takes no memory while the reply is awaited.
+        let mut handing = Box::pin(self.client().publish_message(message));
+        poll_fn(move |context| {
             loop {
                 if let Poll::Ready(result) = handing.as_mut().poll(context) {
                     return Poll::Ready(result.map_err(|error| call.unsent(unsendable(&error))));
@@ -253,8 +253,6 @@ impl Jetstream {
                 };
             }
         })
-        .await?;
-        Ok(())
     }
 
     /// Logs the server's text for an unknown. The text does not influence the result.

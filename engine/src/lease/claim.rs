@@ -8,7 +8,7 @@
 //! | --- | --- | --- |
 //! | [`three_writes`] | any lease | win the record, bump the counter, commit the token |
 //! | [`two_writes`] | a seat | win, bump |
-//! | [`token_first`] | a lease of a client outside this process | bump, commit |
+//! | [`token_first`] | a client outside this process, or the first claim of `wait_for` | bump, commit |
 //! | [`handover`] | a waiter that took its token ahead | commit |
 //!
 //! Proofs: "How a claim works" in `docs/internals/leases.md`. Tests: `claim/tests.rs`,
@@ -16,6 +16,7 @@
 
 mod admission;
 mod handover;
+mod many;
 mod protocol;
 mod three_writes;
 mod token_first;
@@ -26,7 +27,7 @@ use std::io;
 use std::sync::Arc;
 
 use coordproto::answer::{BadArgument, Error, Landing};
-use coordproto::lease::LeaseRequest;
+use coordproto::lease::{LeaseRequest, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 use jiff::Timestamp;
@@ -119,7 +120,7 @@ impl<S: Store> Leases<S> {
                 // The pause lets a rival finish its writes. After a wrong guess there may be no rival, so it is
                 // skipped.
                 if round > 0 && attempt.guess.reads_record() {
-                    inner.back_off(round).await;
+                    Box::pin(inner.back_off(round)).await;
                 }
                 match Priority::Claim.run(attempt.round()).await {
                     Ok(RoundOutcome::Done(claim)) => {
@@ -160,17 +161,27 @@ pub(crate) struct ClaimOptions {
     mode: ClaimMode,
     /// Whether a claim without a `meta` takes over that of the last holder.
     inherits_meta: bool,
+    /// Whether a lease with a deadline may be claimed [token first](token_first).
+    may_bump_first: bool,
     /// A fencing token that was issued ahead, for a [`handover`].
     early_token: Option<u64>,
 }
 
 impl ClaimOptions {
-    pub(super) const OWN: ClaimOptions = ClaimOptions { mode: ClaimMode::Own, inherits_meta: true, early_token: None };
-    pub(super) const DELEGATED: ClaimOptions = ClaimOptions { mode: ClaimMode::Delegated, ..ClaimOptions::OWN };
+    pub(super) const OWN: ClaimOptions =
+        ClaimOptions { mode: ClaimMode::Own, inherits_meta: true, may_bump_first: false, early_token: None };
+    pub(super) const DELEGATED: ClaimOptions =
+        ClaimOptions { mode: ClaimMode::Delegated, may_bump_first: true, ..ClaimOptions::OWN };
 
     /// A claim whose record shows no `meta` of an earlier holder.
     pub(crate) const fn with_own_meta(mode: ClaimMode) -> ClaimOptions {
-        ClaimOptions { mode, inherits_meta: false, early_token: None }
+        let may_bump_first = matches!(mode, ClaimMode::Delegated);
+        ClaimOptions { mode, inherits_meta: false, may_bump_first, early_token: None }
+    }
+
+    /// For a claim that will probably be granted. It saves a write, and a refusal costs one more read.
+    pub(crate) fn bumping_first(self) -> ClaimOptions {
+        ClaimOptions { may_bump_first: true, ..self }
     }
 
     pub(super) fn with_early_token(self, early_token: Option<u64>) -> ClaimOptions {
@@ -235,11 +246,14 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     }
 
     /// One try to claim the lease, by the cheapest protocol that applies.
+    ///
+    /// Thousands of seats are claimed at once, and each claim's future is as large as its largest step. So every step
+    /// is boxed that a seat's usual claim does not take.
     async fn round(&mut self) -> Result<RoundOutcome, Error> {
         loop {
             let protocol = choose_protocol(ClaimFacts {
                 early_token: self.options.early_token.take(),
-                mode: self.options.mode,
+                may_bump_first: self.options.may_bump_first && !ends_by_age(self.terms.resource.class()),
                 has_hint: self.terms.preferred.is_some(),
                 is_seat: self.is_seat,
                 protocol_check: self.protocol_check.as_ref(),
@@ -250,9 +264,9 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
                     // The token is of no use, and nothing was written. Choose again without it.
                     None => continue,
                 },
-                ClaimProtocol::TokenFirst => self.claim_token_first().await,
+                ClaimProtocol::TokenFirst => Box::pin(self.claim_token_first()).await,
                 ClaimProtocol::TwoWrites => self.claim_in_two_writes().await,
-                ClaimProtocol::ThreeWrites => self.claim_in_three_writes().await,
+                ClaimProtocol::ThreeWrites => Box::pin(self.claim_in_three_writes()).await,
             };
         }
     }

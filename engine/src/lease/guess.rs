@@ -10,12 +10,17 @@ use std::collections::HashMap;
 
 use coordproto::answer::Unknown;
 use coordproto::key::{Key, Resource};
+use coordproto::lease::LeaseRequest;
 use coordproto::listing::Version;
 use parking_lot::Mutex;
 
 use super::{Leases, LeasesInner, read_from_any_replica};
 use crate::priority::Priority;
+use crate::store::listing::LIST_WITHIN;
 use crate::store::{Bucket, Store};
+
+/// A batched read takes two requests in a row, which is worth it from this many seats on.
+const PREFETCH_FROM: usize = 16;
 
 /// What a claim expects the store to have for its seat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,7 +53,7 @@ pub(super) struct SeatGuesses {
     prefetched: Mutex<PrefetchedRecords>,
 }
 
-/// The result of the last [`Leases::look_ahead`].
+/// The result of the last [`Leases::look_ahead`], and the records that were read for a burst.
 #[derive(Default)]
 struct PrefetchedRecords {
     versions: HashMap<Key, Version>,
@@ -86,7 +91,8 @@ impl<S: Store> Leases<S> {
     pub async fn look_ahead(&self, seats: &[Resource]) -> Result<(), Unknown> {
         let leases = &self.inner.leases;
         let restarts = self.inner.leases.notes().restarts();
-        let found = Priority::Claim.run(read_from_any_replica(leases, seats)).await?;
+        let by = self.inner.env.now() + LIST_WITHIN;
+        let found = Priority::Claim.run(read_from_any_replica(leases, seats, by)).await?;
         let prefetched = PrefetchedRecords { versions: found.into_iter().collect(), restarts };
         *self.inner.guesses.prefetched.lock() = prefetched;
         Ok(())
@@ -94,6 +100,34 @@ impl<S: Store> Leases<S> {
 }
 
 impl<B: Bucket> LeasesInner<B> {
+    /// Reads the records of a burst's seats together, if their claims would otherwise read many one by one.
+    pub(super) async fn prefetch_for(&self, burst: &[LeaseRequest]) {
+        if burst.len() < PREFETCH_FROM || self.guesses.next() != SeatGuess::HasRecord {
+            return;
+        }
+        let unread: Vec<Resource> = {
+            let prefetched = self.guesses.prefetched.lock();
+            let is_unread = |seat: &&Resource| seat.class() == "seat" && !prefetched.versions.contains_key(seat.key());
+            burst.iter().map(|terms| &terms.resource).filter(is_unread).cloned().collect()
+        };
+        if unread.len() < PREFETCH_FROM {
+            return;
+        }
+        let restarts = self.leases.notes().restarts();
+        let read = read_from_any_replica(&self.leases, &unread, self.leases.deadline());
+        match Box::pin(Priority::Claim.run(read)).await {
+            Ok(found) => {
+                let mut prefetched = self.guesses.prefetched.lock();
+                if std::mem::replace(&mut prefetched.restarts, restarts) != restarts {
+                    prefetched.versions.clear();
+                }
+                prefetched.versions.extend(found);
+            }
+            // The claims then read for themselves.
+            Err(unknown) => tracing::debug!(%unknown, "claimed_seats_unread"),
+        }
+    }
+
     /// Takes a seat's prefetched record, unless the store has gone back to an older copy since it was read.
     pub(super) fn take_prefetched(&self, seat: &Resource) -> Option<Version> {
         let mut prefetched = self.guesses.prefetched.lock();

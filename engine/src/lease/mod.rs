@@ -61,7 +61,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::clocks::Reading;
-use crate::env::Env;
+use crate::env::{Env, Instant};
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
 
@@ -323,13 +323,17 @@ impl<S: Store> Leases<S> {
 
     /// The placement hints of these resources, from any replica.
     pub(crate) async fn hints_of(&self, resources: &[Resource]) -> Result<Vec<(Resource, String)>, Unknown> {
-        Ok(read_from_any_replica(&self.inner.epochs, resources).await?.into_iter().filter_map(placement_hint).collect())
+        let counters = read_from_any_replica(&self.inner.epochs, resources, self.inner.env.now() + LIST_WITHIN).await?;
+        Ok(counters.into_iter().filter_map(placement_hint).collect())
     }
 }
 
 /// The versions of these resources, with one request for many. Some may be stale or missing.
-async fn read_from_any_replica<B: Bucket>(bucket: &B, resources: &[Resource]) -> Result<Vec<(Key, Version)>, Unknown> {
-    let by = bucket.env().now() + LIST_WITHIN;
+async fn read_from_any_replica<B: Bucket>(
+    bucket: &B,
+    resources: &[Resource],
+    by: Instant,
+) -> Result<Vec<(Key, Version)>, Unknown> {
     let mut found = Vec::new();
     // Without a head, the bucket may not allow the direct gets that a batched read needs.
     let has_batches = !resources.is_empty() && bucket.head(by).await?.is_some();

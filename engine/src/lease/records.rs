@@ -119,8 +119,10 @@ impl<B: Bucket> LeasesInner<B> {
         let has_deadline = record.owner.is_some() && self.has_deadline(&record, expiry);
         let now = match clock {
             Some(now) => now,
-            None if has_deadline => self.clock_of(resource.class()).await?,
-            None if record.owner.is_some() && record.needs_clock(expiry) => self.bucket(resource).clock().await?,
+            None if has_deadline => Box::pin(self.clock_of(resource.class())).await?,
+            None if record.owner.is_some() && record.needs_clock(expiry) => {
+                Box::pin(self.bucket(resource).clock()).await?
+            }
             // It is released, or the bucket's age ends it, so no clock changes the result.
             None => written,
         };

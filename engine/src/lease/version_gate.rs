@@ -142,7 +142,7 @@ impl<B: Bucket> LeasesInner<B> {
         {
             return Ok(ProtocolCheck::TwoWrites);
         }
-        self.gate.check.run(|_| false, || self.check_protocol_in_store()).await
+        self.gate.check.run(|_| false, || Box::pin(self.check_protocol_in_store())).await
     }
 
     /// Asks the store: with a probe of one key if a recent index was clear, and otherwise with a new index.
@@ -230,9 +230,10 @@ impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn declare_protocol(&self) -> Result<(), Unknown> {
         let now = self.env.now();
         let is_due = self.gate.declared_at.lock().is_none_or(|last| now.since(last) >= self.age());
-        if !is_due {
-            return Ok(());
-        }
+        if is_due { Box::pin(self.write_protocol_keys(now)).await } else { Ok(()) }
+    }
+
+    async fn write_protocol_keys(&self, now: Instant) -> Result<(), Unknown> {
         self.write_protocol_key(&protocol_key(self.gate.protocol)).await?;
         if self.gate.protocol < THREE_WRITES_PROTOCOL {
             // Newer builds probe only this key between two indexes, so a still older build must write it too.

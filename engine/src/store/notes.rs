@@ -20,6 +20,7 @@ use std::time::Duration;
 use coordproto::api::ages::Ages;
 use coordproto::attempt::AttemptId;
 use coordproto::key::{Filter, Key};
+use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
 use super::FullScanPolicy;
@@ -59,7 +60,7 @@ pub struct Notes {
     records: AtomicU64,
     ages: Mutex<SeenAges>,
     /// The newest known revision of each key, by the key's hash.
-    revisions: Mutex<HashMap<u64, SeenRevision, KeyHasher>>,
+    revisions: Mutex<HashMap<u64, SeenRevision, FixedState>>,
     opened: Instant,
     /// The newest known revision of any key.
     newest: AtomicU64,

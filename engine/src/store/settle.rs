@@ -183,7 +183,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                     }
                 }
                 waits += 1;
-                let found = match read_newest(bucket, key, known_revision, by).await {
+                let found = match Box::pin(read_newest(bucket, key, known_revision, by)).await {
                     Ok(found) => found,
                     Err(_) if resends_lost && env.now() < by => continue,
                     Err(unknown) => {

@@ -8,8 +8,9 @@ use engine::coordination::keeper::Lease;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
 use engine::store::Store;
+use engine::store::counting::Counting;
 use engine::store::faulty::{Fault, Faulty};
-use engine::{Acquire, Coordination, Error, Refusal};
+use engine::{Acquire, Coordination, Error, Refusal, Request};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 
@@ -62,6 +63,59 @@ pub async fn acquired_lease_renews_itself_until_it_is_released<S: Store>(t: Fixt
         assert!(lease.release().await.unwrap(), "{name}");
         assert!(held(&other, name).await.token() > token, "{name}");
     }
+}
+
+/// An invalid name has its own error, and a name that is given twice is held once.
+pub async fn many_acquired_leases_renew_themselves_and_keep_their_places<S: Store>(t: Fixture<S>) {
+    let (one, other) = (node(&t, "n1").await, node(&t, "n2").await);
+    let _of_other = held(&other, "seat:taken").await;
+    let names = ["", "seat:a", "seat:taken", "seat:a", "lock:a"];
+    let answers = one.acquire_all(names.map(|name| Request { ttl: TTL, ..Request::new(name) })).await;
+    let [
+        Err(Error::BadArgument(_)),
+        Ok(Acquire::Held(seat)),
+        Ok(Acquire::Refused(taken)),
+        Ok(Acquire::Refused(twice)),
+        Ok(Acquire::Held(lock)),
+    ] = &answers[..]
+    else {
+        panic!(
+            "{:?}",
+            Vec::from_iter(answers.iter().map(|answer| answer.as_ref().map(|got| matches!(got, Acquire::Held(_)))))
+        )
+    };
+    assert!(matches!(taken, Refusal::Held { by, .. } if by == other.owner()), "{taken}");
+    assert!(matches!(twice, Refusal::Held { by, .. } if by == one.owner()), "{twice}");
+    t.env.sleep(TTL * 2).await;
+    assert!(seat.is_held() && lock.is_held());
+    refused(&other, "seat:a").await;
+}
+
+/// The caller never sees these leases, so they must not stay held for their TTL.
+pub async fn dropped_call_for_many_leases_releases_those_it_got<S: Store>(t: Fixture<S>) {
+    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |call| match call.about {
+        "lock.slow" => Fault::Delay(Duration::from_secs(600)),
+        _ => Fault::None,
+    });
+    let (one, other) = (node_on(&t, &faulty, "n1").await, node(&t, "n2").await);
+    let requests = ["lock:slow", "lock:a"].map(|name| Request { ttl: Duration::from_secs(600), ..Request::new(name) });
+    tokio::select! {
+        _ = one.acquire_all(requests) => panic!("one claim has no answer yet"),
+        _ = eventually(&t.env, "it is granted", || async { other.holder("lock:a").await.unwrap() }) => {}
+    }
+    eventually(&t.env, "it is free", || async { other.holder("lock:a").await.unwrap().is_none().then_some(()) }).await;
+}
+
+/// It bumps and commits, as a client's acquire does.
+pub async fn wait_for_a_free_lock_takes_two_writes<S: Store>(t: Fixture<S>) {
+    let counting = Counting::new(t.store.clone());
+    let (one, other) = (node_on(&t, &counting, "n1").await, node(&t, "n2").await);
+    assert!(held(&other, "lock:a").await.release().await.unwrap());
+    counting.take();
+    let lease = one.wait_for("lock:a", Duration::from_secs(600)).await.unwrap();
+    let calls = counting.take();
+    assert!(!t.counts || calls.put == 2, "{calls:?}");
+    assert_eq!(lease.token(), 2);
 }
 
 /// Dropping a lease releases it, so another node need not wait for its TTL.

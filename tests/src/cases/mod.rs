@@ -25,6 +25,7 @@ pub mod lease_bound;
 pub mod lease_claim;
 pub mod lease_delegated;
 pub mod lease_faults;
+pub mod lease_many;
 pub mod lease_renew;
 pub mod lease_two_writes;
 pub mod ledger;

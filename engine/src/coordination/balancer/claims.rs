@@ -5,6 +5,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use tokio::sync::mpsc;
+
 use crate::backoff::Backoff;
 use crate::coordination::keeper::Lease;
 use crate::coordination::{Acquire, Error, Request};
@@ -48,6 +50,23 @@ pub(super) struct Claims {
     pub(super) resumes_at: Option<Instant>,
     /// Whether the claims wait until a sweep has reached the store.
     is_halted: bool,
+}
+
+/// A seat, with the answer to its claim.
+type Answer<S> = (String, Result<Acquire<S>, Error>);
+
+/// Carries each answer from its burst to the loop, so that no seat waits for a slower claim.
+pub(super) struct Answers<S: Store> {
+    sender: mpsc::UnboundedSender<Answer<S>>,
+    /// It has at most one answer for each claim under way.
+    pub(super) receiver: mpsc::UnboundedReceiver<Answer<S>>,
+}
+
+impl<S: Store> Answers<S> {
+    pub(super) fn new() -> Answers<S> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        Answers { sender, receiver }
+    }
 }
 
 impl Claims {
@@ -131,22 +150,28 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if under_way > allowed / 2 || !self.may_claim() {
             return;
         }
-        for _ in under_way..allowed {
-            let Some(handle) = self.claims.queue.pop_front() else { return };
-            self.claims.last += 1;
-            self.claims.under_way.insert(handle.clone(), self.claims.last);
-            let fleet = self.fleet.clone();
-            let ttl = fleet.lease_ttl();
-            let preferred = Some(fleet.node().to_owned());
-            let request = Request { ttl, preferred, ..Request::new(format!("seat:{handle}")) };
-            self.background.push(Box::pin(async move {
-                let answer = match fleet.presence() {
-                    Some(presence) => fleet.acquire_under(&presence, request).await,
-                    None => fleet.acquire_as(request).await,
-                };
-                BackgroundResult::Claimed { seat: handle, answer }
-            }));
+        let count = self.claims.queue.len().min(allowed - under_way);
+        let mut seats = Vec::from_iter(self.claims.queue.drain(..count));
+        if seats.is_empty() {
+            return;
         }
+        let mut requests = Vec::with_capacity(count);
+        for seat in &seats {
+            self.claims.last += 1;
+            self.claims.under_way.insert(seat.clone(), self.claims.last);
+            let preferred = Some(self.fleet.node().to_owned());
+            requests.push(Request { ttl: self.fleet.lease_ttl(), preferred, ..Request::new(format!("seat:{seat}")) });
+        }
+        let fleet = self.fleet.clone();
+        let sender = self.answers.sender.clone();
+        self.background.push(Box::pin(async move {
+            let answered = |place: usize, answer| {
+                // The receiver ends together with this future.
+                let _is_received = sender.send((std::mem::take(&mut seats[place]), answer));
+            };
+            fleet.acquire_each(fleet.presence().as_ref(), requests, answered).await;
+            BackgroundResult::BurstEnded
+        }));
     }
 
     pub(super) fn claimed(&mut self, handle: String, answer: Result<Acquire<S>, Error>) {

@@ -33,6 +33,12 @@ pub(super) enum CounterRead {
     Done(Option<Last>),
 }
 
+impl CounterRead {
+    pub(super) fn take(&mut self) -> CounterRead {
+        std::mem::replace(self, CounterRead::Skipped)
+    }
+}
+
 /// Whether a round goes on to its writes.
 pub(super) enum Admission {
     /// The claim may begin a new tenure.
@@ -76,9 +82,9 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
                 inner.guesses.learn(SeatGuess::HasRecord);
             }
             if inner.awaits_epoch(found) {
-                let counter = match std::mem::replace(&mut reads.counter, CounterRead::Skipped) {
+                let counter = match reads.counter.take() {
                     CounterRead::Done(counter) => counter,
-                    CounterRead::Skipped => inner.read_counter(resource).await?,
+                    CounterRead::Skipped => Box::pin(inner.read_counter(resource)).await?,
                 };
                 found.fill_epoch(resource, counter.as_ref().map(|last| &last.version))?;
             }
@@ -106,7 +112,9 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
                 let by = self.terms.owner.to_string();
                 return Ok(Admission::refused(Refusal::Held { by, epoch: Some(epoch) }));
             }
-            Step::Extend { epoch } => return self.extend(reads.found.take(), epoch).await.map(Admission::EndsRound),
+            Step::Extend { epoch } => {
+                return Box::pin(self.extend(reads.found.take(), epoch)).await.map(Admission::EndsRound);
+            }
             Step::ConcurrentOwnClaim => {
                 if self.waits_for_unfinished_claim(found.map_or(0, |found| found.revision)) {
                     return Ok(Admission::EndsRound(RoundOutcome::Retry(None)));

@@ -4,7 +4,6 @@
 //!
 //! Tests: in this file.
 
-use super::ClaimMode;
 use crate::lease::version_gate::ProtocolCheck;
 
 /// The order in which a claim writes the lease's record and its fencing counter.
@@ -25,7 +24,8 @@ pub(super) enum ClaimProtocol {
 pub(super) struct ClaimFacts<'a> {
     /// A token that was issued ahead, and that no round has tried yet.
     pub(super) early_token: Option<u64>,
-    pub(super) mode: ClaimMode,
+    /// Whether the lease has a deadline of its own, and the caller allows a bump before the record is written.
+    pub(super) may_bump_first: bool,
     /// Whether the request has a placement hint.
     pub(super) has_hint: bool,
     pub(super) is_seat: bool,
@@ -41,7 +41,7 @@ pub(super) fn choose_protocol(facts: ClaimFacts<'_>) -> ClaimProtocol {
         return ClaimProtocol::Handover { token };
     }
     // A bump also stores the hint. If the bump came first, a claim that is then refused would have changed the hint.
-    if facts.mode == ClaimMode::Delegated && !facts.has_hint {
+    if facts.may_bump_first && !facts.has_hint {
         return ClaimProtocol::TokenFirst;
     }
     if !facts.is_seat {
@@ -67,12 +67,12 @@ mod tests {
     fn choose_protocol_for_each_kind_of_claim_follows_the_table() {
         let lock = ClaimFacts {
             early_token: None,
-            mode: ClaimMode::Own,
+            may_bump_first: false,
             has_hint: false,
             is_seat: false,
             protocol_check: None,
         };
-        let client = ClaimFacts { mode: ClaimMode::Delegated, ..lock };
+        let client = ClaimFacts { may_bump_first: true, ..lock };
         let seat = ClaimFacts { is_seat: true, ..lock };
         let closed = ProtocolCheck::Closed(OlderLease { resource: Resource::parse("seat:a").unwrap(), protocol: 2 });
         let table = [

@@ -1,7 +1,7 @@
-//! Claims a client's lease in two writes: bump the counter, then commit that token.
+//! Claims a lock in two writes: bump the counter, then commit that token.
 //!
-//! A client waits for every write of its claim. It cannot skip the commit as a seat does, because any node may renew
-//! its lease, and reads only the record for that.
+//! The caller waits for every write of its claim. It cannot skip the commit as a seat does, because any node may renew
+//! a client's lease, and reads only the record for that.
 //!
 //! So this protocol skips the win. It commits over the revision that it read before the bump. If that succeeds, every
 //! earlier grant was committed before the read, and so has a lower token.

@@ -15,6 +15,7 @@
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::attempt::Trail;
 use coordproto::backup::floor;
+use coordproto::key::Resource;
 use coordproto::lease::THREE_WRITES_PROTOCOL;
 use coordproto::listing::Version;
 use coordproto::record::lease::{EpochRecord, LeaseRecord};
@@ -32,9 +33,9 @@ use crate::store::{Bucket, Last, Put, Write, write_over};
 impl<B: Bucket> ClaimAttempt<'_, B> {
     pub(super) async fn claim_in_two_writes(&mut self) -> Result<RoundOutcome, Error> {
         let mut reads = if self.protocol_check.is_some() {
-            self.read_record().await?
+            Box::pin(self.read_record()).await?
         } else if let Some(version) = self.inner.take_prefetched(&self.terms.resource)
-            && let Some(found) = Box::pin(self.accept_prefetched(version)).await?
+            && let Some(found) = self.accept_prefetched(version).await?
         {
             self.protocol_check = Some(ProtocolCheck::TwoWrites);
             RoundReads { found: Some(found), counter: CounterRead::Skipped }
@@ -45,9 +46,9 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
             return Ok(outcome);
         }
         if self.protocol_check == Some(ProtocolCheck::TwoWrites) {
-            self.win_and_bump(reads).await
+            self.win_and_bump(&mut reads).await
         } else {
-            self.win_bump_and_commit(reads).await
+            Box::pin(self.win_bump_and_commit(reads)).await
         }
     }
 
@@ -61,7 +62,7 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         let Some(mut found) = inner.evaluate_record(&self.terms.resource, Some(version), Some(written)).await? else {
             return Ok(None);
         };
-        found.live = found.live && !inner.presence_has_ended(&found).await?;
+        found.live = found.live && !Box::pin(inner.presence_has_ended(&found)).await?;
         let is_usable = !found.live && inner.check_protocol().await? == ProtocolCheck::TwoWrites;
         Ok(is_usable.then_some(found))
     }
@@ -94,10 +95,10 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
             }
         };
         let read_record =
-            async { if guess.reads_record() { inner.leases.get(resource.key()).await } else { Ok(None) } };
+            async { if guess.reads_record() { Box::pin(inner.leases.get(resource.key())).await } else { Ok(None) } };
         let read_counter = async {
             if guess.reads_counter() {
-                inner.read_counter(resource).await.map(CounterRead::Done)
+                Box::pin(inner.read_counter(resource)).await.map(CounterRead::Done)
             } else {
                 Ok(CounterRead::Skipped)
             }
@@ -111,7 +112,7 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         } else {
             // The skipped read is needed after all: even behind a closed gate, a refusal names the holder.
             self.guess = SeatGuess::HasRecord;
-            inner.read_record(resource).await?
+            Box::pin(inner.read_record(resource)).await?
         };
         if !allows_two_writes {
             inner.guesses.learn(SeatGuess::HasRecord);
@@ -120,28 +121,35 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
     }
 
     /// The two writes, for a claim that was admitted.
-    async fn win_and_bump(&mut self, reads: RoundReads) -> Result<RoundOutcome, Error> {
+    async fn win_and_bump(&mut self, reads: &mut RoundReads) -> Result<RoundOutcome, Error> {
         let inner = self.inner;
         let terms = self.terms;
         let resource = &terms.resource;
         let unreadable = |cause| Unknown::settled("mint epoch", resource.name(), cause);
 
         // The counter that the bump will expect. It must be known before the win is sent.
-        let old_counter = match (reads.counter, reads.found.as_ref()) {
+        let mut named = None;
+        let old_counter = match (reads.counter.take(), reads.found.as_ref()) {
             (CounterRead::Done(counter), _) => counter,
             (CounterRead::Skipped, None) if self.guess == SeatGuess::NeverClaimed => None,
-            (CounterRead::Skipped, found) => match found.map_or(Ok(None), counter_named_by).map_err(unreadable)? {
-                Some(named) => Some(named),
-                None => inner.read_counter(resource).await?,
+            (CounterRead::Skipped, None) => Box::pin(inner.read_counter(resource)).await?,
+            (CounterRead::Skipped, Some(found)) => match counter_named_by(resource, found).map_err(unreadable)? {
+                Some((counter, version)) => {
+                    named = Some(counter);
+                    Some(version)
+                }
+                None => Box::pin(inner.read_counter(resource)).await?,
             },
         };
         if reads.found.is_none() && self.guess != SeatGuess::NeverClaimed {
             inner.guesses.learn(if old_counter.is_some() { SeatGuess::CounterOnly } else { SeatGuess::NeverClaimed });
         }
 
-        let old_version = old_counter.as_ref().map(|last| &last.version);
-        let mut counter = decode_counter(resource, old_version).map_err(unreadable)?;
-        let predecessor = self.prepare_record(reads.found);
+        let mut counter = match named {
+            Some(counter) => counter,
+            None => decode_counter(resource, old_counter.as_ref().map(|last| &last.version)).map_err(unreadable)?,
+        };
+        let predecessor = self.prepare_record(reads.found.take());
         let old_epoch = counter.epoch;
         let highest_granted = inner.highest_granted(resource, predecessor.epoch);
         let epoch = inner.next_epoch(resource, old_epoch, predecessor.epoch).map_err(unreadable)?;
@@ -167,12 +175,14 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         let restarts = inner.leases.notes().restarts();
 
         // The bump. A plain counter has no fields of newer builds, so the next claim can rebuild it from the record.
-        let is_plain = counter.issue_to(self.rollback.record.claim.as_deref().unwrap_or_default(), won_revision);
-        let bump = write_over(&inner.epochs, resource.key(), Write::Value(counter.encode()), old_counter.as_ref());
+        let is_plain = counter.is_plain();
+        let value = counter.encode_issued_to(self.rollback.record.claim.as_deref().unwrap_or_default(), won_revision);
+        let bump = write_over(&inner.epochs, resource.key(), Write::Value(value), old_counter.as_ref());
         let token = match bump.await?.inspect(|_| warn_if_counter_went_back(resource, old_epoch, highest_granted)) {
             // A restore has raised the lowest valid token since this process last wrote to the bucket.
             Ok(counter_revision) if !floor::clears(epoch, counter_revision) => {
-                Box::pin(inner.issue_token(terms, inner.read_counter(resource).await?, predecessor.epoch)).await?
+                let counter = Box::pin(inner.read_counter(resource)).await?;
+                Box::pin(inner.issue_token(terms, counter, predecessor.epoch)).await?
             }
             Ok(counter_revision) if inner.env.now() < sent.at + terms.ttl / 2 => {
                 self.rollback.record.epoch = Some(epoch);
@@ -197,16 +207,18 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
 
 /// Rebuilds the counter as the last holder left it, which saves a read. `None` unless the record names the counter's
 /// revision, as a released or a bound record may.
-fn counter_named_by(found: &FoundRecord) -> Result<Option<Last>, Cause> {
+///
+/// The version beside it has no value, and serves only as the bump's condition.
+fn counter_named_by<'a>(resource: &'a Resource, found: &FoundRecord) -> Result<Option<(EpochRecord<'a>, Last)>, Cause> {
     let (Some(record), Some(value)) = (&found.record, &found.value) else { return Ok(None) };
     let Some(epoch) = record.epoch else { return Ok(None) };
     let Some(revision) = LeaseRecord::counter_in(value)? else { return Ok(None) };
     let counter = EpochRecord {
-        resource: record.resource.as_str().into(),
+        resource: resource.name().into(),
         epoch,
         preferred: record.preferred.clone(),
         newer: serde_json::Map::new(),
     };
-    let version = Version { revision, written: found.written, value: Some(counter.encode()) };
-    Ok(Some(Last { version, trail: Trail::unknown(revision) }))
+    let version = Version { revision, written: found.written, value: None };
+    Ok(Some((counter, Last { version, trail: Trail::unknown(revision) })))
 }

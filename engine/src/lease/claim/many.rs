@@ -1,0 +1,84 @@
+//! Claims many resources in one call.
+//!
+//! A broker pays for each time that it wakes up, so the claims leave in bursts, and share their socket writes. Each is
+//! still a claim of its own, with its own rounds, rollback and answer.
+//!
+//! Uses [`guess`](crate::lease::guess) to read the records of a burst together. Tests:
+//! `tests/src/cases/lease_many.rs`.
+
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::key::Resource;
+use coordproto::lease::LeaseRequest;
+use futures_util::FutureExt;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use super::{Claim, ClaimOptions};
+use crate::lease::operation::Family;
+use crate::lease::{Lease, Leases};
+use crate::metrics::answers::Answer;
+use crate::store::Store;
+
+/// The most claims in one burst. A larger one would wait in the connection's queue, and use up its deadline there.
+const BURST: usize = 512;
+
+impl<S: Store> Leases<S> {
+    /// Claims many resources, in bursts of up to 512. The answers are in the order of the requests.
+    ///
+    /// Each answer is that of [`Leases::claim`], so some claims may be granted and others refused or unknown. After a
+    /// burst with a timeout, the later requests are not sent, and their answers are unknown.
+    ///
+    /// Dropping the future rolls back the claims under way. The leases that were granted before that expire.
+    pub async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, Error>> {
+        self.collect_claims(requests, |terms| self.claim_as(terms, ClaimOptions::OWN)).await
+    }
+
+    /// As [`Leases::claim_all`], with each answer that of [`Leases::claim_under`].
+    pub async fn claim_all_under(&self, presence: &Lease, requests: &[LeaseRequest]) -> Vec<Result<Claim, Error>> {
+        self.collect_claims(requests, |terms| self.claim_under_as(presence, terms, ClaimOptions::OWN)).await
+    }
+
+    async fn collect_claims<'a, F: Future<Output = Result<Claim, Error>>>(
+        &self,
+        requests: &'a [LeaseRequest],
+        claim: impl Fn(&'a LeaseRequest) -> F,
+    ) -> Vec<Result<Claim, Error>> {
+        let mut answers = Vec::with_capacity(requests.len());
+        self.claim_in_bursts(requests, claim, |place, answer| answers.push((place, answer))).await;
+        answers.sort_unstable_by_key(|(place, _)| *place);
+        answers.into_iter().map(|(_, answer)| answer).collect()
+    }
+
+    /// Runs `claim` for each request. `answered` gets each answer as soon as it is known, with its request's place.
+    pub(crate) async fn claim_in_bursts<'a, T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        requests: &'a [LeaseRequest],
+        claim: impl Fn(&'a LeaseRequest) -> F,
+        mut answered: impl FnMut(usize, Result<T, Error>),
+    ) {
+        let mut places = 0..requests.len();
+        let mut has_timed_out = false;
+        for burst in requests.chunks(BURST) {
+            self.inner.prefetch_for(burst).await;
+            let mut claims = FuturesUnordered::new();
+            for (terms, place) in burst.iter().zip(&mut places) {
+                claims.push(claim(terms).map(move |answer| (place, answer)));
+            }
+            while let Some((place, answer)) = claims.next().await {
+                has_timed_out |= matches!(answer, Err(Error::Unknown(Unknown { cause: Cause::Timeout, .. })));
+                answered(place, answer);
+            }
+            // Each further burst would probably wait for a whole deadline too.
+            if has_timed_out {
+                break;
+            }
+        }
+        for place in places {
+            answered(place, Err(self.unsent(&requests[place].resource).into()));
+        }
+    }
+
+    fn unsent(&self, resource: &Resource) -> Unknown {
+        self.count_unsent(Family::Claim, Answer::Timeout);
+        Unknown::settled("claim", resource.name(), Cause::Timeout)
+    }
+}

@@ -17,6 +17,7 @@ const EXAMPLES: &str = "\
 Examples:
   loadgen peers
   loadgen peers --against etcd_node --work claim,reclaim
+  loadgen peers --against raw,etcd_batch --work claim --burst 20
   loadgen peers --against etcd_node,baseline --work list_resting,list_first,list_changed";
 
 /// Compares the engine's leases with leases on the async-nats key-value store, on etcd, and with raw NATS requests.
@@ -36,6 +37,10 @@ pub(crate) struct PeersArgs {
     // Reports are comparable only with equal parameters, and those of 0.1.0 lack this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) claimers: Option<usize>,
+    /// Seats that each node claims in one call; defaults to one claim at a time.
+    #[arg(long, value_name = "N", value_parser = count::<1, 10_000>, conflicts_with = "claimers")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) burst: Option<usize>,
     /// Interval in which each node renews all its seats once.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::parse)]
     #[serde(with = "duration")]
@@ -43,11 +48,11 @@ pub(crate) struct PeersArgs {
     /// Rounds; in each, every design does every operation once.
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = count::<1, 100>)]
     pub(crate) rounds: usize,
-    /// Designs beside the engine: kv, etcd, etcd_node, baseline, library; defaults to all but the last.
+    /// Designs beside the engine: kv, etcd, etcd_node, baseline, library, etcd_batch, raw; defaults to the first four.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) against: Vec<Alternative>,
-    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover, handover, crash; defaults to all but the last five.
+    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover, handover, crash, lock; defaults to all but the last six.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<Work>,
@@ -70,6 +75,10 @@ pub(crate) enum Alternative {
     Baseline,
     /// `wait_for` of the library, beside the HTTP route. It has only a handover.
     Library,
+    /// A lease for each node, and one transaction for the claims of a burst. It only claims and releases.
+    EtcdBatch,
+    /// The engine's writes as raw requests. It only claims and releases.
+    Raw,
 }
 
 /// An operation of a round.
@@ -91,6 +100,7 @@ pub(crate) enum Work {
     Failover,
     Handover,
     Crash,
+    Lock,
 }
 
 #[cfg(all(feature = "peers", not(feature = "rollout")))]

@@ -99,6 +99,44 @@ fn claimers_sets_the_claims_in_flight_whatever_the_nodes() {
     }
 }
 
+/// The engine's own listing checks what the raw requests have written. 130 seats need two transactions of etcd.
+#[test]
+fn bursts_of_every_design_claim_each_seat_with_a_higher_token() {
+    let args = "--burst 130 --against kv,etcd_node,etcd_batch,raw --work reclaim_offered --seats 300 --nodes 2 --rounds 1 --brokers 1";
+    let ended = Running::scenario("peers", args).end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    let with_etcd = report["params"]["etcd"].is_string();
+    let designs = ["engine", "kv", "raw", "etcd_node", "etcd_batch"];
+    for design in designs.into_iter().filter(|design| with_etcd || !design.starts_with("etcd")) {
+        for (operation, count) in [("claim", 300), ("reclaim_offered", 300), ("held", 2), ("clear", 600)] {
+            let op = &report["ops"][format!("{operation}/{design}")];
+            assert_eq!([&op["ok"], &op["started"]], [count; 2], "{operation}/{design}: {op}");
+        }
+    }
+    assert!(report["params"]["ratios"]["claim"]["raw"].is_object());
+}
+
+#[test]
+fn raw_requests_refuse_claimers_that_share_a_connection() {
+    let ended = Running::scenario("peers", "--against raw --work claim --claimers 4 --nodes 2 --brokers 1").end();
+    assert_eq!(ended.code, Some(2), "{}", ended.stderr);
+    assert!(ended.stderr.contains("use --burst"), "{}", ended.stderr);
+}
+
+#[test]
+fn lock_is_taken_and_released_from_each_member() {
+    let ended = Running::scenario("peers", "--work lock --rounds 1 --brokers 1").end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    valid(&report);
+    no_anomaly(&report);
+    assert_eq!(report["ops"]["lock/engine"]["ok"], 300, "{}", ended.stderr);
+    assert_eq!(report["params"]["ratios"]["lock"]["etcd"].is_object(), report["params"]["etcd"].is_string());
+}
+
 /// A claim needs a second member, so no design can answer before the relays have carried it there and back.
 #[test]
 fn round_trip_delays_the_claims_of_every_design() {

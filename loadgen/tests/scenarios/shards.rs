@@ -17,5 +17,6 @@ fn each_change_moves_one_share_and_a_kill_takes_the_ttl() {
         assert_eq!(step["grants"], 30, "{step}");
     }
     assert!(steps[4]["balanced_ns"].as_u64().unwrap() > 3_000_000_000, "a killed handle releases nothing");
+    assert!((Some(1)..steps[0]["balanced_ns"].as_u64()).contains(&steps[0]["granting_ns"].as_u64()), "{}", steps[0]);
     assert!(ended.stdout.contains("kill: "), "{}", ended.stdout);
 }

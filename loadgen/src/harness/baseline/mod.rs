@@ -4,6 +4,8 @@
 //! its median, from the actual send, divided by the raw median. Tests: `loadgen/tests/scenarios/baseline.rs`.
 
 mod client;
+#[cfg(feature = "peers")]
+pub(crate) mod seats;
 mod testbed;
 mod workers;
 

@@ -161,7 +161,7 @@ fn leader(info: &[u8]) -> Option<String> {
 }
 
 /// The brokers' addresses and the client's login.
-fn reachable(access: &Access) -> Result<(Vec<String>, Option<User>), BadArgument> {
+pub(super) fn reachable(access: &Access) -> Result<(Vec<String>, Option<User>), BadArgument> {
     let refused = |rule: &str| BadArgument::new("baseline", access.urls().join(","), rule);
     let user = match access.auth() {
         Auth::Open => None,

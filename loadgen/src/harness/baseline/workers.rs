@@ -226,7 +226,7 @@ fn compare_and_set(client: &mut RawClient, number: u32, subject: impl std::fmt::
 }
 
 /// The revision of a stored value; `None` after a conflict.
-fn stored(message: &Message<'_>) -> Result<Option<u64>, BaselineError> {
+pub(super) fn stored(message: &Message<'_>) -> Result<Option<u64>, BaselineError> {
     match verdict::put(Some(0), None, puback::parse(message.payload)) {
         Judged::Final(Ok(Put::Stored { revision, .. })) => Ok(Some(revision)),
         Judged::Final(Ok(Put::Refused(_))) => Ok(None),

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use coordproto::answer::Error;
 use coordproto::key::{Class, Filter, Key, Resource};
 use coordproto::listing::Version;
 use engine::lease::{self, Claim, Lease, LeaseRequest, LeaseView, Release, Renew};
@@ -49,6 +50,16 @@ impl Engine {
     }
 }
 
+fn claimed(answer: Result<Claim, Error>) -> Claimed<Lease> {
+    match answer.map_err(failed)? {
+        Claim::Held(lease) => {
+            let token = lease.epoch();
+            Ok(Some((lease, token)))
+        }
+        Claim::Refused(_) => Ok(None),
+    }
+}
+
 impl Leases for Engine {
     type Lease = Lease;
     type Listing = Vec<LeaseView>;
@@ -62,13 +73,21 @@ impl Leases for Engine {
             Some(presence) => leases.claim_under(presence, &request).await,
             None => leases.claim(&request).await,
         };
-        match claim.map_err(failed)? {
-            Claim::Held(lease) => {
-                let token = lease.epoch();
-                Ok(Some((lease, token)))
-            }
-            Claim::Refused(_) => Ok(None),
-        }
+        claimed(claim)
+    }
+
+    async fn claim_all(&self, node: usize, seats: &[String]) -> Vec<Claimed<Lease>> {
+        let leases = &self.0[node];
+        let requests = seats.iter().map(|seat| self.request(node, &format!("seat:{seat}")));
+        let requests = match requests.collect::<Result<Vec<_>, _>>() {
+            Ok(requests) => requests,
+            Err(error) => return vec![Err(error); seats.len()],
+        };
+        let claims = match self.1.get(node) {
+            Some(presence) => leases.claim_all_under(presence, &requests).await,
+            None => leases.claim_all(&requests).await,
+        };
+        claims.into_iter().map(claimed).collect()
     }
 
     async fn offer(&self, node: usize, seats: Vec<String>) {

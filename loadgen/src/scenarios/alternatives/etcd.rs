@@ -120,11 +120,17 @@ pub(super) fn keys(client: &Client) -> KvClient {
     client.kv_client().max_decoding_message_size(usize::MAX)
 }
 
-/// Creates the key of a seat with a lease, in one transaction. Returns its revision, or `None` if the key exists.
-pub(super) async fn create(mut keys: KvClient, key: &str, node: usize, lease: i64) -> Result<Option<i64>, Failed> {
-    let free = Compare::create_revision(key, CompareOp::Equal, 0);
-    let put = TxnOp::put(key, node.to_string(), Some(PutOptions::new().with_lease(lease)));
-    let created = keys.txn(Txn::new().when([free]).and_then([put])).await.map_err(failed)?;
+/// Creates the keys of seats with a lease, in one transaction. Returns its revision, or `None` if one of them exists.
+pub(super) async fn create(
+    mut keys: KvClient,
+    names: &[String],
+    node: usize,
+    lease: i64,
+) -> Result<Option<i64>, Failed> {
+    let free = Vec::from_iter(names.iter().map(|key| Compare::create_revision(key.as_str(), CompareOp::Equal, 0)));
+    let put = |key: &String| TxnOp::put(key.as_str(), node.to_string(), Some(PutOptions::new().with_lease(lease)));
+    let created =
+        keys.txn(Txn::new().when(free).and_then(Vec::from_iter(names.iter().map(put)))).await.map_err(failed)?;
     let revision = created.header().ok_or("the answer has no header")?.revision();
     Ok(created.succeeded().then_some(revision))
 }
@@ -197,7 +203,7 @@ impl Leases for Etcd {
     async fn claim(&self, node: usize, seat: &str) -> Claimed<KeptAlive> {
         let client = &self.clients[node];
         let id = client.lease_client().grant(self.ttl, None).await.map_err(failed)?.id();
-        let revision = create(client.kv_client(), &format!("{SEATS}{seat}"), node, id).await?;
+        let revision = create(client.kv_client(), &[format!("{SEATS}{seat}")], node, id).await?;
         Ok(revision.map(|revision| (KeptAlive::new(id), revision.cast_unsigned())))
     }
 

@@ -9,7 +9,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use super::engine::Engine;
 use super::etcd::Cluster;
-use super::etcd_node::EtcdNode;
+use super::etcd_node::{EtcdNode, Transactions};
 use super::nodes::{Claimed, Failed, Leases, failed};
 use crate::harness::members::Members;
 use crate::harness::run::Run;
@@ -70,7 +70,7 @@ async fn of_nodes(run: &Run) -> Result<(Instant, Instant), Failed> {
 async fn of_etcd(run: &Run) -> Result<(Instant, Instant), Failed> {
     let members = usize::from(MEMBERS);
     let mut cluster = Cluster::start(run, members).await.map_err(failed)?.ok_or("etcd is not in PATH")?;
-    let leases = EtcdNode::open(&cluster, members).await.map_err(failed)?;
+    let leases = EtcdNode::open(&cluster, members, Transactions::ForEachSeat).await.map_err(failed)?;
     run.env.sleep(RUNS_FOR).await;
     let leader = cluster.leader().await?;
     cluster.kill(leader).await?;

@@ -1,8 +1,10 @@
-//! The time from the release of a lock to its grant for a client that waits on another member.
+//! The times of a lock: from its release to its grant for a client that waits on another member, and for taking and
+//! releasing it without a rival.
 //!
-//! Each turn has a new cluster of three: `crewlet` nodes, or etcd. Tests: in this file, and `loadgen/tests/scenarios/peers.rs`.
+//! Each turn has a new cluster of three: `crewlet` nodes, brokers or etcd. Tests: in this file, and `loadgen/tests/scenarios/peers.rs`.
 
 mod etcd;
+#[cfg(feature = "rollout")]
 pub(super) mod http;
 mod library;
 
@@ -10,8 +12,9 @@ use std::time::Duration;
 
 use engine::env::{Env, Instant};
 
-use super::nodes::{Answer, Claimed, Failed};
+use super::nodes::{Answer, Claimed, Failed, failed};
 use crate::harness::run::Run;
+use crate::harness::target::Target;
 use crate::measure::recorder::Outcome;
 
 const MEMBERS: usize = 3;
@@ -21,6 +24,9 @@ const CYCLE: [usize; 6] = [1, 2, 0, 2, 1, 0];
 
 /// The measured cycles of a turn. One more comes first, and opens the connections.
 const CYCLES: usize = 10;
+
+/// How often each member's client takes the lock without a rival. One more time comes first.
+const UNCONTENDED_LOCKS: usize = 100;
 
 /// How long a client waits before the release: at least, and at most how much longer. So no polling interval is favoured.
 const WAITS_FOR: (Duration, Duration) = (Duration::from_millis(100), Duration::from_millis(250));
@@ -56,27 +62,52 @@ enum Failure {
     Unknown(Failed),
 }
 
-/// The seconds of each handover. `None` if the turn failed.
+/// When each measured operation began and ended.
+type Measured = Result<Vec<(Instant, Instant)>, Failure>;
+
+/// The seconds of each handover, or of each lock with its release. `None` if the turn failed.
 pub(super) async fn turn(run: &Run, turn: &'static str) -> Option<Vec<f64>> {
-    let measured = async {
-        if turn.ends_with("/etcd") {
-            let lock = Box::pin(etcd::Members::start(run)).await.map_err(Failure::Unknown)?;
-            return Box::pin(measure(&run.env, &lock)).await;
-        }
-        let nodes = Box::pin(http::Nodes::start(run)).await.map_err(Failure::Unknown)?;
-        let measured = if turn.ends_with("/library") {
-            let programs = Box::pin(library::Programs::connect(&nodes)).await.map_err(Failure::Unknown)?;
-            Box::pin(measure(&run.env, &programs)).await
-        } else {
-            Box::pin(measure(&run.env, &nodes)).await
-        };
-        nodes.stop(&run.env).await;
-        measured
+    let measured = match turn {
+        "handover/etcd" | "lock/etcd" => Box::pin(of_etcd(run, turn)).await,
+        #[cfg(feature = "rollout")]
+        "handover/engine" => Box::pin(of_nodes(run)).await,
+        _ => Box::pin(of_library(run, turn)).await,
     };
-    record(run, turn, measured.await)
+    record(run, turn, measured)
 }
 
-fn record(run: &Run, turn: &str, measured: Result<Vec<(Instant, Instant)>, Failure>) -> Option<Vec<f64>> {
+async fn of_etcd(run: &Run, turn: &str) -> Measured {
+    let members = Box::pin(etcd::Members::start(run)).await.map_err(Failure::Unknown)?;
+    measure_turn(&run.env, turn, &members).await
+}
+
+#[cfg(feature = "rollout")]
+async fn of_nodes(run: &Run) -> Measured {
+    let nodes = Box::pin(http::Nodes::start(run)).await.map_err(Failure::Unknown)?;
+    let measured = Box::pin(measure(&run.env, &nodes)).await;
+    nodes.stop(&run.env).await;
+    measured
+}
+
+async fn of_library(run: &Run, turn: &str) -> Measured {
+    let target = Box::pin(Target::embedded(MEMBERS as u8, &run.env, run.network.get())).await;
+    let target = target.map_err(|error| Failure::Unknown(failed(error)))?;
+    let programs = Box::pin(library::Programs::connect(&target.access)).await.map_err(Failure::Unknown)?;
+    let measured = measure_turn(&run.env, turn, &programs).await;
+    drop(programs);
+    target.stop().await.map_err(|error| Failure::Unknown(failed(error)))?;
+    measured
+}
+
+async fn measure_turn(env: &Env, turn: &str, lock: &impl Lock) -> Measured {
+    if turn.starts_with("lock/") {
+        Box::pin(measure_uncontended(env, lock)).await
+    } else {
+        Box::pin(measure(env, lock)).await
+    }
+}
+
+fn record(run: &Run, turn: &str, measured: Measured) -> Option<Vec<f64>> {
     let count = |outcome, (from, to): (Instant, Instant)| {
         run.recorder.op(turn).arrival(from).start(from).finish(outcome, to, 0);
         to.since(from).as_secs_f64()
@@ -102,7 +133,7 @@ fn record(run: &Run, turn: &str, measured: Result<Vec<(Instant, Instant)>, Failu
 }
 
 /// Passes the lock on. Returns when each release was sent, and when the next holder had its reply.
-async fn measure(env: &Env, lock: &impl Lock) -> Result<Vec<(Instant, Instant)>, Failure> {
+async fn measure(env: &Env, lock: &impl Lock) -> Measured {
     let (mut proof, mut token) = in_time(env, lock.acquire(0)).await?.ok_or(Failure::NotGranted)?;
     let mut holder = 0;
     let mut times = Vec::new();
@@ -131,6 +162,24 @@ async fn measure(env: &Env, lock: &impl Lock) -> Result<Vec<(Instant, Instant)>,
         return Err(Failure::Lost);
     }
     Ok(times.split_off(CYCLE.len()))
+}
+
+/// The members' clients take and release the lock in turn. Returns when each began, and when its release was answered.
+async fn measure_uncontended(env: &Env, lock: &impl Lock) -> Measured {
+    let mut last_token = 0;
+    let mut times = Vec::new();
+    for member in (0..MEMBERS).cycle().take(MEMBERS * (1 + UNCONTENDED_LOCKS)) {
+        let began = env.now();
+        let (proof, token) = in_time(env, lock.acquire(member)).await?.ok_or(Failure::NotGranted)?;
+        if !in_time(env, lock.release(member, proof)).await? {
+            return Err(Failure::Lost);
+        }
+        times.push((began, env.now()));
+        if token <= std::mem::replace(&mut last_token, token) {
+            return Err(Failure::TokenReused);
+        }
+    }
+    Ok(times.split_off(MEMBERS))
 }
 
 async fn in_time<T>(env: &Env, request: impl Future<Output = Result<T, Failed>>) -> Result<T, Failure> {

@@ -8,12 +8,12 @@ mod engine;
 mod etcd;
 mod etcd_node;
 mod failover;
-#[cfg(feature = "rollout")]
 mod handover;
 mod kv;
 mod nodes;
 mod plan;
 mod ratios;
+mod raw;
 mod records;
 
 use std::sync::{Arc, OnceLock};
@@ -22,6 +22,7 @@ use std::time::Duration;
 use ::engine::env::Instant;
 use ::engine::store::OpenError;
 use ::engine::store::nats::Nats;
+use coordproto::answer::BadArgument;
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -39,10 +40,11 @@ use crate::scenarios::peers_args::PeersArgs;
 use crate::support::duration;
 use engine::{Engine, EngineRecords};
 use etcd::{Cluster, Etcd, EtcdRecords};
-use etcd_node::EtcdNode;
+use etcd_node::{EtcdNode, Transactions};
 use kv::Kv;
 use nodes::{Fleet, Leases};
 use plan::{is_of_records, parts};
+use raw::Raw;
 use records::Class;
 
 /// The bucket of the key-value store.
@@ -67,6 +69,8 @@ struct Designs {
     kv: Option<Fleet<Kv>>,
     etcd: Option<Fleet<Etcd>>,
     etcd_node: Option<Fleet<EtcdNode>>,
+    etcd_batch: Option<Fleet<EtcdNode>>,
+    raw: Option<Fleet<Raw>>,
     engine_records: Option<Class<EngineRecords>>,
     etcd_records: Option<Class<EtcdRecords>>,
     testbed: Option<Testbed>,
@@ -87,7 +91,8 @@ impl Scenario for Alternatives {
 
     /// Every node has a connection for each design.
     fn clients(args: &PeersArgs) -> usize {
-        5 * args.nodes
+        let on_request = ["claim/raw", "claim/etcd_batch"].into_iter().filter(|name| args.has(|turn| turn == *name));
+        (5 + on_request.count()) * args.nodes
     }
 
     fn new(args: PeersArgs, run: Arc<Run>) -> Alternatives {
@@ -109,7 +114,7 @@ impl Scenario for Alternatives {
     }
 
     fn buckets() -> Vec<&'static str> {
-        [fleet::Fleet::buckets(), vec![KV, RECORDS, baseline::BUCKET]].concat()
+        [fleet::Fleet::buckets(), vec![KV, RECORDS, baseline::BUCKET], raw::BUCKETS.into()].concat()
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {
@@ -140,9 +145,16 @@ impl Scenario for Alternatives {
         let against = report.params.get("against").and_then(Value::as_array);
         let is_etcd = |design: &Value| design.as_str().is_some_and(|design| design.starts_with("etcd"));
         let has = |turn: &str| report.params.get("figures").is_some_and(|figures| figures.get(turn).is_some());
-        let needs_etcd = ["claim/engine", "list_resting/engine", "failover/engine", "crash/engine", "handover/engine"]
-            .into_iter()
-            .any(has)
+        let needs_etcd = [
+            "claim/engine",
+            "list_resting/engine",
+            "failover/engine",
+            "crash/engine",
+            "handover/engine",
+            "lock/engine",
+        ]
+        .into_iter()
+        .any(has)
             && against.is_none_or(|against| against.iter().any(is_etcd));
         match report.params.get("etcd") {
             Some(Value::String(_)) if sync != Some("always") => {
@@ -179,6 +191,13 @@ impl Alternatives {
         if has("claim/kv") {
             designs.kv = Some(Fleet::new(run, args, Kv::open(&target.access, args.nodes, run.bucket(KV), ttl).await?));
         }
+        if has("claim/raw") {
+            if args.claimers.is_some_and(|claimers| claimers != args.nodes) {
+                let rule = "each raw connection has one claimer: use --burst";
+                return Err(BadArgument::new("--claimers", "with --against raw", rule).into());
+            }
+            designs.raw = Some(Fleet::new(run, args, Box::pin(Raw::open(run, target, first, args.nodes, ttl)).await?));
+        }
         if args.has(|turn| turn.contains("/etcd")) {
             designs.cluster = Box::pin(Cluster::start(run, run.replicas.into())).await?;
         }
@@ -190,7 +209,12 @@ impl Alternatives {
             designs.etcd = Some(Fleet::new(run, args, Etcd::open(cluster, args.nodes, ttl).await?));
         }
         if has("claim/etcd_node") {
-            designs.etcd_node = Some(Fleet::new(run, args, EtcdNode::open(cluster, args.nodes).await?));
+            let etcd = EtcdNode::open(cluster, args.nodes, Transactions::ForEachSeat).await?;
+            designs.etcd_node = Some(Fleet::new(run, args, etcd));
+        }
+        if has("claim/etcd_batch") {
+            let etcd = EtcdNode::open(cluster, args.nodes, Transactions::ForManySeats).await?;
+            designs.etcd_batch = Some(Fleet::new(run, args, etcd));
         }
         Ok(designs)
     }
@@ -250,14 +274,15 @@ impl Alternatives {
         let slice = self.args.slice(&self.run);
         match (parts(turn).1, is_of_records(turn)) {
             _ if matches!(parts(turn).0, "failover" | "crash") => failover::turn(&self.run, turn).await,
-            #[cfg(feature = "rollout")]
-            _ if parts(turn).0 == "handover" => median(&handover::turn(&self.run, turn).await?),
+            _ if matches!(parts(turn).0, "handover" | "lock") => median(&handover::turn(&self.run, turn).await?),
             ("baseline", _) => self.raw_turn(designs.testbed.as_ref()?, turn).await,
             ("engine", true) => median(&designs.engine_records.as_mut()?.list(turn, slice).await),
             (_, true) => median(&designs.etcd_records.as_mut()?.list(turn, slice).await),
             ("engine", _) => self.lease_turn(designs.engine.as_mut()?, turn, round).await,
             ("kv", _) => self.lease_turn(designs.kv.as_mut()?, turn, round).await,
             ("etcd", _) => self.lease_turn(designs.etcd.as_mut()?, turn, round).await,
+            ("etcd_batch", _) => self.lease_turn(designs.etcd_batch.as_mut()?, turn, round).await,
+            ("raw", _) => self.lease_turn(designs.raw.as_mut()?, turn, round).await,
             _ => self.lease_turn(designs.etcd_node.as_mut()?, turn, round).await,
         }
     }

@@ -50,6 +50,11 @@ pub(super) trait Leases: Clone + Send + Sync + 'static {
     /// Claims a free seat.
     fn claim(&self, node: usize, seat: &str) -> impl Future<Output = Claimed<Self::Lease>> + Send;
 
+    /// Claims free seats at once, in the design's best way. The answers are in their order.
+    fn claim_all(&self, node: usize, seats: &[String]) -> impl Future<Output = Vec<Claimed<Self::Lease>>> + Send {
+        join_all(seats.iter().map(move |seat| self.claim(node, seat)))
+    }
+
     /// Tells a node which seats it will claim, as the offer of a placer does.
     fn offer(&self, _node: usize, _seats: Vec<String>) -> impl Future<Output = ()> + Send {
         std::future::ready(())
@@ -59,6 +64,11 @@ pub(super) trait Leases: Clone + Send + Sync + 'static {
     fn renew(&self, node: usize, leases: &mut [Self::Lease], cheap: bool) -> impl Future<Output = Vec<Answer>> + Send;
 
     fn release(&self, node: usize, lease: Self::Lease) -> impl Future<Output = Answer> + Send;
+
+    /// Releases leases where that is not measured. The answers are in any order.
+    fn clear(&self, node: usize, leases: Vec<Self::Lease>) -> impl Future<Output = Vec<Answer>> + Send {
+        stream::iter(leases).map(move |lease| self.release(node, lease)).buffer_unordered(RELEASES_AT_ONCE).collect()
+    }
 
     /// The claimed seats.
     fn list(&self) -> impl Future<Output = Result<Self::Listing, Failed>> + Send;
@@ -102,13 +112,14 @@ impl<L: Leases> Fleet<L> {
         self.list_once(turn, &self.held()).await;
     }
 
-    /// Claims all seats of a round. Each claimer makes one claim after another, over the connection of the seat's node.
+    /// Claims all seats of a round. Each claimer makes one claim or burst after another, over the connection of the seats' node.
     /// A seat that was released goes to the next node. Its token must then be higher.
     pub(super) async fn claim(&mut self, turn: &'static str, round: usize) {
         let Node { run, args, design, .. } = &self.nodes[0];
         let seats = args.seats;
         let nodes = args.nodes;
         let claimers = args.claimers.unwrap_or(args.nodes);
+        let burst = args.burst.unwrap_or(1);
         let (kind, moves) = match parts(turn).0 {
             "reclaim" => ('s', 1),
             "reclaim_offered" => ('s', 2),
@@ -128,18 +139,27 @@ impl<L: Leases> Fleet<L> {
             let before = before.clone();
             tasks::spawn(async move {
                 let mut claimed = Vec::new();
-                for number in (claimer..seats).step_by(claimers) {
-                    let (node, seat) = place(number);
+                let numbers: Vec<usize> = (claimer..seats).step_by(claimers).collect();
+                for numbers in numbers.chunks(burst) {
+                    // With bursts, each node has one claimer. So the seats of a burst share their node.
+                    let (node, _) = place(numbers[0]);
+                    let names: Vec<String> = numbers.iter().map(|number| place(*number).1).collect();
                     let sent = run.env.now();
-                    let outcome = match design.claim(node, &seat).await {
-                        Ok(Some((lease, token))) => {
-                            claimed.push((number, token, node, seat, lease));
-                            if token > before[number] { Outcome::Ok } else { Outcome::Error }
-                        }
-                        Ok(None) => Outcome::Refused,
-                        Err(failed) => unknown(failed),
+                    let answers = match &names[..] {
+                        [name] => vec![design.claim(node, name).await],
+                        names => design.claim_all(node, names).await,
                     };
-                    record(&run, turn, [sent, sent], outcome);
+                    for ((number, seat), answer) in numbers.iter().copied().zip(names).zip(answers) {
+                        let outcome = match answer {
+                            Ok(Some((lease, token))) => {
+                                claimed.push((number, token, node, seat, lease));
+                                if token > before[number] { Outcome::Ok } else { Outcome::Error }
+                            }
+                            Ok(None) => Outcome::Refused,
+                            Err(failed) => unknown(failed),
+                        };
+                        record(&run, turn, [sent, sent], outcome);
+                    }
                 }
                 claimed
             })
@@ -243,14 +263,16 @@ impl<L: Leases> Node<L> {
                     answers.into_iter().for_each(|answer| record(run, turn, [sent, sent], outcome(answer)));
                 }
             }
-            operation => {
-                let at_once = if operation == Some("release") { 1 } else { RELEASES_AT_ONCE };
-                let release = |lease| async move {
+            Some("release") => {
+                for lease in std::mem::take(leases) {
                     let sent = run.env.now();
                     let answer = design.release(number, lease).await;
                     record(run, turn, [sent, sent], outcome(answer));
-                };
-                stream::iter(std::mem::take(leases)).for_each_concurrent(at_once, release).await;
+                }
+            }
+            _ => {
+                let answers = design.clear(number, std::mem::take(leases)).await;
+                answers.into_iter().for_each(|answer| record(run, turn, [began, began], outcome(answer)));
             }
         }
         Vec::new()

@@ -8,35 +8,44 @@ use crate::harness::run::Run;
 use crate::scenarios::peers_args::{Alternative, PeersArgs, Work};
 
 /// Renews all seats once, and checks the claims with a listing. It has no figure.
-const HELD: &str = "held/engine held/kv held/etcd held/etcd_node";
+const HELD: &str = "held/engine held/kv held/etcd held/etcd_node held/etcd_batch held/raw";
 
 /// Releases the seats where that is not measured. It has no figure.
-const CLEAR: &str = "clear/engine clear/kv clear/etcd clear/etcd_node";
+const CLEAR: &str = "clear/engine clear/kv clear/etcd clear/etcd_node clear/etcd_batch clear/raw";
 
 /// The operations in their order, each with its turns.
-const TURNS: [(Work, &str); 14] = [
-    (Work::Claim, "claim/engine claim/kv claim/etcd claim/etcd_node"),
+const TURNS: [(Work, &str); 15] = [
+    (Work::Claim, "claim/engine claim/kv claim/etcd claim/etcd_node claim/etcd_batch claim/raw"),
     (Work::Renew, "renew/engine renew/kv renew/etcd renew/etcd_node"),
     (Work::RenewBurst, "renew_burst/engine renew_burst/kv renew_burst/etcd renew_burst/etcd_node renew_burst/baseline"),
     (Work::List, "list/engine list/kv list/etcd list/etcd_node list/baseline"),
-    (Work::Release, "release/engine release/kv release/etcd release/etcd_node"),
-    (Work::Reclaim, "reclaim/engine reclaim/kv reclaim/etcd reclaim/etcd_node"),
-    (Work::ReclaimOffered, "reclaim_offered/engine reclaim_offered/kv reclaim_offered/etcd reclaim_offered/etcd_node"),
-    (Work::ClaimUsed, "claim_used/engine claim_used/kv claim_used/etcd claim_used/etcd_node"),
+    (Work::Release, "release/engine release/kv release/etcd release/etcd_node release/etcd_batch release/raw"),
+    (Work::Reclaim, "reclaim/engine reclaim/kv reclaim/etcd reclaim/etcd_node reclaim/etcd_batch reclaim/raw"),
+    (
+        Work::ReclaimOffered,
+        "reclaim_offered/engine reclaim_offered/kv reclaim_offered/etcd reclaim_offered/etcd_node \
+         reclaim_offered/etcd_batch reclaim_offered/raw",
+    ),
+    (
+        Work::ClaimUsed,
+        "claim_used/engine claim_used/kv claim_used/etcd claim_used/etcd_node claim_used/etcd_batch claim_used/raw",
+    ),
     (Work::ListResting, "list_resting/engine list_resting/etcd"),
     (Work::ListFirst, "list_first/engine list_first/baseline"),
     (Work::ListChanged, "list_changed/engine list_changed/baseline"),
     (Work::Failover, "failover/engine failover/etcd_node"),
     (Work::Handover, "handover/engine handover/etcd handover/library"),
     (Work::Crash, "crash/engine crash/etcd_node"),
+    (Work::Lock, "lock/engine lock/etcd"),
 ];
 
 /// The operations that need no claimed seats.
-const WITHOUT_SEATS: [Work; 6] =
-    [Work::Failover, Work::Handover, Work::Crash, Work::ListResting, Work::ListFirst, Work::ListChanged];
+const WITHOUT_SEATS: [Work; 7] =
+    [Work::Failover, Work::Handover, Work::Crash, Work::Lock, Work::ListResting, Work::ListFirst, Work::ListChanged];
 
 /// The operations that only `--work` chooses.
-const ON_REQUEST: [Work; 5] = [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover, Work::Handover, Work::Crash];
+const ON_REQUEST: [Work; 6] =
+    [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover, Work::Handover, Work::Crash, Work::Lock];
 
 /// Every turn that a run can have.
 pub(super) fn all() -> impl Iterator<Item = &'static str> {
@@ -78,13 +87,15 @@ impl PeersArgs {
         match parts(turn).1 {
             "kv" => has(Alternative::Kv),
             // Plain records and the lock are the same in both designs of etcd.
-            "etcd" if is_of_records(turn) || turn == "handover/etcd" => {
+            "etcd" if is_of_records(turn) || matches!(turn, "handover/etcd" | "lock/etcd") => {
                 has(Alternative::Etcd) || has(Alternative::EtcdNode)
             }
             "etcd" => has(Alternative::Etcd),
             "etcd_node" => has(Alternative::EtcdNode),
             "baseline" => has(Alternative::Baseline),
             "library" => self.against.contains(&Alternative::Library),
+            "etcd_batch" => self.against.contains(&Alternative::EtcdBatch),
+            "raw" => self.against.contains(&Alternative::Raw),
             _ => true,
         }
     }
@@ -114,9 +125,11 @@ mod tests {
     #[test]
     fn round_without_flags_has_every_turn_but_those_on_request() {
         assert!(!round("").contains("handover"));
-        let round = round("") + " " + &round("--work reclaim_offered,claim_used,failover,handover,crash");
-        assert!(!round.contains("library"));
-        let round = round + " " + &self::round("--work handover --against library");
+        let on_request = "--work reclaim_offered,claim_used,failover,handover,crash,lock";
+        let round = round("") + " " + &round(on_request);
+        assert!(["library", "etcd_batch", "raw"].iter().all(|design| !round.contains(design)));
+        let against = "--against library,etcd_batch,raw";
+        let round = [round, self::round(against), self::round(&format!("{against} {on_request}"))].join(" ");
         assert!(all().all(|turn| round.split(' ').any(|chosen| chosen == turn)), "{round}");
     }
 

@@ -42,6 +42,7 @@ struct Tenure {
 pub(super) struct Moves {
     pub(super) grants: u64,
     pub(super) lost: u64,
+    pub(super) first_grant: Option<Instant>,
     pub(super) last_grant: Option<Instant>,
 }
 
@@ -73,6 +74,7 @@ impl Ledger {
     pub(super) fn granted(&mut self, shard: &str, grant: Grant, now: Instant) {
         let Grant { handle, token, is_held } = grant;
         self.moves.grants += 1;
+        self.moves.first_grant.get_or_insert(now);
         self.moves.last_grant = Some(now);
         self.shares.entry(handle).and_modify(|share| *share += 1);
         let tenure = Tenure { handle, token, is_held: Some(is_held), was_lost: false };

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::handle::{Group, Handle};
-use self::ledger::{Change, Ledger};
+use self::ledger::{Change, Ledger, Moves};
 use crate::harness::members::Members;
 use crate::harness::run::Run;
 use crate::harness::scenario::Scenario;
@@ -69,6 +69,9 @@ struct Step {
     change: String,
     /// From the change to the last grant. `None` if the shares did not become even.
     balanced_ns: Option<u64>,
+    /// From the first grant to the last one. `None` without a grant.
+    #[serde(default)]
+    granting_ns: Option<u64>,
     grants: u64,
     /// Leases that ended while their handle ran.
     lost: u64,
@@ -122,7 +125,9 @@ impl Sharing {
             }
         };
         let change = change.name().to_owned();
-        self.steps.lock().push(Step { change, balanced_ns, grants: ledger.moves.grants, lost: ledger.moves.lost });
+        let Moves { grants, lost, first_grant, .. } = ledger.moves;
+        let granting_ns = first_grant.map(|first_grant| nanos(last_grant.since(first_grant)));
+        self.steps.lock().push(Step { change, balanced_ns, granting_ns, grants, lost });
         balanced_ns.is_some()
     }
 

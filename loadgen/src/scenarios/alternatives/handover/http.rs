@@ -8,7 +8,6 @@ use std::time::Duration;
 use crewlet::api::leases::{AcquireLease, HeldLease};
 use crewlet::client::Client;
 use crewlet::client::leases::Reply;
-use engine::broker::Access;
 use engine::env::Env;
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -62,11 +61,6 @@ impl Nodes {
         for node in self.all.iter_mut().filter(|node| node.signal(Signal::KILL).is_ok()) {
             node.ended(env).await;
         }
-    }
-
-    /// The way to a member's broker.
-    pub(super) fn broker_access(&self, member: usize) -> Result<Access, Failed> {
-        self.all[member].broker_access("crewlet").map_err(failed)
     }
 
     /// Makes the first member lead all buckets, and returns its node's process.

@@ -1,20 +1,20 @@
-//! A lock through `wait_for`, with a handle of the library at the broker of each node.
+//! A lock through `wait_for`, with a handle of the library at each broker.
 //!
-//! Uses `http` for the cluster. Tests: `loadgen/tests/scenarios/peers.rs`.
+//! Tests: `loadgen/tests/scenarios/peers.rs`.
 
+use engine::broker::Access;
 use engine::{Coordination, Lease};
 
-use super::http::Nodes;
-use super::{Lock, MEMBERS, TTL};
+use super::{Lock, TTL};
 use crate::scenarios::alternatives::nodes::{Answer, Claimed, Failed, failed};
 
 pub(super) struct Programs(Vec<Coordination>);
 
 impl Programs {
-    pub(super) async fn connect(nodes: &Nodes) -> Result<Programs, Failed> {
+    pub(super) async fn connect(cluster: &Access) -> Result<Programs, Failed> {
         let mut programs = Vec::new();
-        for member in 0..MEMBERS {
-            programs.push(engine::connect_to(nodes.broker_access(member)?).leases_only().await.map_err(failed)?);
+        for url in cluster.exposed().split(',') {
+            programs.push(engine::connect(url).leases_only().await.map_err(failed)?);
         }
         Ok(Programs(programs))
     }

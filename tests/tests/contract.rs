@@ -209,6 +209,7 @@ contract! {
         many_acquired_leases_renew_themselves_and_keep_their_places
         dropped_call_for_many_leases_releases_those_it_got
         wait_for_a_free_lock_takes_two_writes
+        wait_for_after_a_cancelled_one_reads_once
         dropped_lease_is_released
         second_task_of_a_process_is_refused
         lost_resolves_in_time_when_the_store_is_silent

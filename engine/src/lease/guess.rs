@@ -61,6 +61,21 @@ struct PrefetchedRecords {
     restarts: u64,
 }
 
+/// The seats that were read for one burst. Dropping this forgets the records that no claim has taken.
+pub(super) struct PrefetchedBurst<'a> {
+    guesses: &'a SeatGuesses,
+    seats: Vec<Resource>,
+}
+
+impl Drop for PrefetchedBurst<'_> {
+    fn drop(&mut self) {
+        let mut prefetched = self.guesses.prefetched.lock();
+        for seat in &self.seats {
+            prefetched.versions.remove(seat.key());
+        }
+    }
+}
+
 impl SeatGuesses {
     /// Whether an earlier claim is still reading what will become the first guess. The first caller becomes that claim.
     pub(super) fn is_first_guess_pending(&self) -> bool {
@@ -101,9 +116,9 @@ impl<S: Store> Leases<S> {
 
 impl<B: Bucket> LeasesInner<B> {
     /// Reads the records of a burst's seats together, if their claims would otherwise read many one by one.
-    pub(super) async fn prefetch_for(&self, burst: &[LeaseRequest]) {
+    pub(super) async fn prefetch_for(&self, burst: &[LeaseRequest]) -> Option<PrefetchedBurst<'_>> {
         if burst.len() < PREFETCH_FROM || self.guesses.next() != SeatGuess::HasRecord {
-            return;
+            return None;
         }
         let unread: Vec<Resource> = {
             let prefetched = self.guesses.prefetched.lock();
@@ -111,7 +126,7 @@ impl<B: Bucket> LeasesInner<B> {
             burst.iter().map(|terms| &terms.resource).filter(is_unread).cloned().collect()
         };
         if unread.len() < PREFETCH_FROM {
-            return;
+            return None;
         }
         let restarts = self.leases.notes().restarts();
         let read = read_from_any_replica(&self.leases, &unread, self.leases.deadline());
@@ -126,6 +141,7 @@ impl<B: Bucket> LeasesInner<B> {
             // The claims then read for themselves.
             Err(unknown) => tracing::debug!(%unknown, "claimed_seats_unread"),
         }
+        Some(PrefetchedBurst { guesses: &self.guesses, seats: unread })
     }
 
     /// Takes a seat's prefetched record, unless the store has gone back to an older copy since it was read.

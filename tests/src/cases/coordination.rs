@@ -3,18 +3,20 @@
 use std::time::Duration;
 
 use coordproto::answer::Landing;
+use coordproto::slot::EPOCHS;
 use engine::coordination::Options;
 use engine::coordination::keeper::Lease;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
-use engine::store::Store;
 use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty};
+use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::{Bucket, Store};
 use engine::{Acquire, Coordination, Error, Refusal, Request};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 
-use crate::{Fixture, eventually};
+use crate::bench::bucket;
+use crate::{Fixture, eventually, resource};
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -115,6 +117,27 @@ pub async fn wait_for_a_free_lock_takes_two_writes<S: Store>(t: Fixture<S>) {
     let lease = one.wait_for("lock:a", Duration::from_secs(600)).await.unwrap();
     let calls = counting.take();
     assert!(!t.counts || calls.put == 2, "{calls:?}");
+    assert_eq!(lease.token(), 2);
+}
+
+/// The cancelled call has used up a token, and its commit never comes.
+pub async fn wait_for_after_a_cancelled_one_reads_once<S: Store>(t: Fixture<S>) {
+    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |call| match (call.verb, call.about) {
+        (Verb::Put, "lock.a") if call.bucket.ends_with("_duties") => Fault::Delay(Duration::from_secs(600)),
+        _ => Fault::None,
+    });
+    let counting = Counting::new(t.store.clone());
+    let (one, other) = (node_on(&t, &faulty, "n1").await, node_on(&t, &counting, "n2").await);
+    let epochs = bucket(&t, &EPOCHS).await;
+    let lock = resource("lock:a");
+    tokio::select! {
+        _ = one.wait_for("lock:a", TTL) => panic!("its commit is delayed"),
+        _ = eventually(&t.env, "it has bumped", || async { epochs.get(lock.key()).await.unwrap() }) => {}
+    }
+    counting.take();
+    let lease = other.wait_for("lock:a", Duration::from_secs(600)).await.unwrap();
+    let calls = counting.take();
+    assert!(!t.counts || calls.read == 2, "the record and the counter: {calls:?}");
     assert_eq!(lease.token(), 2);
 }
 

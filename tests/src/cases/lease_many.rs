@@ -75,6 +75,9 @@ pub async fn many_released_seats_are_read_together<S: Store>(t: Fixture<S>) {
     let leases = t.leases_on(&counting, t.config()).await;
     let all = requests(&leases, 31, "n1:1");
     held(&leases, &all[0]).await;
+    // These claims use none of the records that were read for them, and leave none behind.
+    let invalid = Vec::from_iter(all[1..].iter().map(|terms| LeaseRequest { ttl: Duration::ZERO, ..terms.clone() }));
+    assert!(leases.claim_all(&invalid).await.iter().all(|answer| matches!(answer, Err(Error::BadArgument(_)))));
     counting.take();
     let epochs: Vec<u64> =
         leases.claim_all(&all[1..]).await.into_iter().map(|answer| granted(answer).epoch()).collect();
@@ -95,9 +98,11 @@ pub async fn claims_after_a_burst_with_a_timeout_are_not_sent<S: Store>(t: Fixtu
     let mut all = requests(&leases, 514, "n1:1");
     // These fill the first burst, and need no request.
     all[2..512].iter_mut().for_each(|terms| terms.ttl = Duration::ZERO);
+    all[512].ttl = Duration::ZERO;
     let answers = leases.claim_all(&all).await;
     assert_eq!(answers.len(), all.len());
-    for answer in &answers[512..] {
+    assert!(matches!(answers[512], Err(Error::BadArgument(_))), "{:?}", answers[512]);
+    for answer in &answers[513..] {
         let Err(Error::Unknown(unknown)) = answer else { panic!("{answer:?}") };
         assert_eq!((&unknown.cause, unknown.landing), (&Cause::Timeout, Landing::Settled));
     }

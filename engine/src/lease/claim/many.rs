@@ -7,7 +7,6 @@
 //! `tests/src/cases/lease_many.rs`.
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -27,7 +26,8 @@ impl<S: Store> Leases<S> {
     /// Each answer is that of [`Leases::claim`], so some claims may be granted and others refused or unknown. After a
     /// burst with a timeout, the later requests are not sent, and their answers are unknown.
     ///
-    /// Dropping the future rolls back the claims under way. The leases that were granted before that expire.
+    /// It renews nothing, so a lease of the first burst is as old as the whole call when it returns. Dropping the future
+    /// rolls back the claims under way, and leaves the granted leases to expire.
     pub async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, Error>> {
         self.collect_claims(requests, |terms| self.claim_as(terms, ClaimOptions::OWN)).await
     }
@@ -58,7 +58,7 @@ impl<S: Store> Leases<S> {
         let mut places = 0..requests.len();
         let mut has_timed_out = false;
         for burst in requests.chunks(BURST) {
-            self.inner.prefetch_for(burst).await;
+            let _prefetched = self.inner.prefetch_for(burst).await;
             let mut claims = FuturesUnordered::new();
             for (terms, place) in burst.iter().zip(&mut places) {
                 claims.push(claim(terms).map(move |answer| (place, answer)));
@@ -73,12 +73,16 @@ impl<S: Store> Leases<S> {
             }
         }
         for place in places {
-            answered(place, Err(self.unsent(&requests[place].resource).into()));
+            answered(place, Err(self.unsent(&requests[place])));
         }
     }
 
-    fn unsent(&self, resource: &Resource) -> Unknown {
+    /// The answer to a request that is not sent. Bad terms stay a bad argument, because a retry cannot help them.
+    fn unsent(&self, terms: &LeaseRequest) -> Error {
+        if let Err(bad_terms) = self.check_terms(terms) {
+            return bad_terms;
+        }
         self.count_unsent(Family::Claim, Answer::Timeout);
-        Unknown::settled("claim", resource.name(), Cause::Timeout)
+        Unknown::settled("claim", terms.resource.name(), Cause::Timeout).into()
     }
 }

@@ -21,7 +21,7 @@ use futures_util::future::{Either, select, try_join};
 use jiff::Timestamp;
 
 use super::admission::{Admission, CounterRead, RoundReads};
-use super::{ClaimAttempt, RoundOutcome};
+use super::{ClaimAttempt, ClaimMode, RoundOutcome};
 use crate::lease::counter::{IssuedToken, decode_counter, warn_if_counter_went_back};
 use crate::lease::held::SendTime;
 use crate::lease::records::FoundRecord;
@@ -61,7 +61,9 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
             return Ok(Some(RoundReads { found, counter: CounterRead::Skipped }));
         }
         let counter = read_counter.await?;
-        if let Some(counter) = &counter
+        // A task is often cancelled between its two writes, and the next one must not wait for that commit.
+        if self.options.mode == ClaimMode::Delegated
+            && let Some(counter) = &counter
             && self.waits_for_recent_bump(counter, found.as_ref(), clock)
         {
             return Ok(None);

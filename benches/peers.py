@@ -8,6 +8,7 @@ Tests: `tests/measuring/test_peers.py`.
 import argparse
 import json
 import math
+import signal
 import statistics
 import subprocess
 import sys
@@ -28,7 +29,7 @@ RUNS_AT_BOTH_DISTANCES = {
     "single": CLAIMS,
     "burst-20": f"{CLAIMS},etcd_batch --burst 20",
     "burst-512": f"{CLAIMS},etcd_batch --burst 512 --nodes 3",
-    "locks": "--work lock,handover --against etcd,library --brokers 3",
+    "locks": "--work lock,handover --against etcd,library",
 }
 RUNS_ON_LOOPBACK = {
     "seats": "--work renew,list,release,reclaim --against kv,etcd,etcd_node --duration 12s",
@@ -79,20 +80,22 @@ def rows_at(suffix: str, where: str) -> list[Row]:
 
 
 FRESH = Row("fresh claims, 100 x 1, beside all designs", "seats", "claim", "rate")
+RECLAIMS = Row("claims of released seats without an offer, 100 x 1", "seats", "reclaim", "rate")
 RELEASES = Row("releases, 100 x 1", "seats", "release", "rate")
 HOLDING = Row("holding the seats, servers' CPU", "seats", "renew", "cpu")
 HOLDING_BOUND = Row("the same with bound seats", "bound", "renew", "cpu")
+RENEWAL = Row("a renewal", "seats", "renew_latency", "time")
 RELISTING = Row("a repeated listing of 10,000 records, after ten changes", "records", "list_resting", "time")
 FAILOVER = Row("the pause after `kill -9` of the leading broker", "failover", "failover", "time")
 CRASH = Row("the same when only its node dies", "failover", "crash", "time")
 TABLE = [
     *rows_at("", ""),
     FRESH,
-    Row("claims of released seats without an offer, 100 x 1", "seats", "reclaim", "rate"),
+    RECLAIMS,
     RELEASES,
     HOLDING,
     HOLDING_BOUND,
-    Row("a renewal", "seats", "renew_latency", "time"),
+    RENEWAL,
     Row("a renewal with bound seats", "bound", "renew_latency", "time"),
     Row("a listing of the seats", "seats", "list", "time"),
     RELISTING,
@@ -107,10 +110,12 @@ CHART = [
     ("   against an etcd lease for each seat", FRESH, "etcd"),
     ("Claims, in bursts of 20", Row("", "burst-20", "claim", "rate"), "etcd_node"),
     ("   against 20 in one etcd transaction", Row("", "burst-20", "claim", "rate"), "etcd_batch"),
+    ("Claims of released seats, not offered", RECLAIMS, "etcd_node"),
     ("Releases", RELEASES, "etcd_node"),
     ("Server CPU to hold the seats", HOLDING, "etcd_node"),
     ("   against an etcd lease for each seat", HOLDING, "etcd"),
     ("   with bound seats", HOLDING_BOUND, "etcd_node"),
+    ("Time of a renewal", RENEWAL, "etcd_node"),
     ("Listing again after ten changes", RELISTING, "etcd"),
     ("A free lock and its release", Row("", "locks", "lock", "time"), "etcd"),
     ("Handing a lock over, by HTTP", Row("", "locks", "handover", "time"), "etcd"),
@@ -128,12 +133,24 @@ def measure(directory: Path) -> None:
         for name, arguments in RUNS_AT_BOTH_DISTANCES.items():
             runs[name + suffix] = f"peers --rounds {ROUNDS} {arguments}{distance}"
         for number in range(ROUNDS):
-            runs[f"shards-{number}{suffix}"] = f"shards --duration 11s{distance}"
+            runs[f"shards-start-{number}{suffix}"] = f"shards{distance}"
             runs[f"shards-burst-{number}{suffix}"] = f"peers --rounds 1 --work claim --against raw --burst 20{distance}"
     for name, arguments in runs.items():
         if not (directory / name / "report.json").exists():
             print(f"loadgen {arguments}", flush=True)
-            subprocess.run(["loadgen", *arguments.split(), "--out", str(directory / name)], check=True)
+            command = ["loadgen", *arguments.split(), "--out", str(directory / name)]
+            if arguments.startswith("shards"):
+                run_until_first_join(command)
+            else:
+                subprocess.run(command, check=True)
+
+
+def run_until_first_join(command: list[str]) -> None:
+    """Interrupts `loadgen shards` after its start, because the other steps take minutes."""
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as loadgen:
+        if any(" join " in line for line in loadgen.stderr or []):
+            loadgen.send_signal(signal.SIGINT)
+        loadgen.communicate()
 
 
 def read(directory: Path, run: str) -> Any:
@@ -141,7 +158,8 @@ def read(directory: Path, run: str) -> Any:
     if not path.exists():
         raise Unusable(f"{path} is missing: run `measure` first")
     report = json.loads(path.read_text())
-    if report["verdict"] != "ok" or report["interrupted"]:
+    is_whole = not report["interrupted"] or run.startswith("shards-start")
+    if report["verdict"] != "ok" or not is_whole:
         raise Unusable(f"{path} is of a run that failed or was interrupted: delete it, and run `measure` again")
     return report
 
@@ -194,12 +212,13 @@ def cells_of(report: Any, row: Row) -> list[str]:
 def shards_line(directory: Path, suffix: str, where: str) -> str:
     shards, bursts = [], []
     for number in range(ROUNDS):
-        start = read(directory, f"shards-{number}{suffix}")["params"]["figures"]["steps"][0]
+        start = read(directory, f"shards-start-{number}{suffix}")["params"]["figures"]["steps"][0]
         shards.append(start["granting_ns"] / 1e9)
         burst = read(directory, f"shards-burst-{number}{suffix}")["params"]
         bursts.append(burst["seats"] / burst["figures"]["claim/engine"][0])
     took = time_text(statistics.median(shards))
-    return f"Shards{where}: {took}, {ratio_with_range(shards, bursts)} times the time of the bursts"
+    ratio = ratio_with_range(shards, bursts)
+    return f"Shards{where}, from the first grant to the last: {took}, {ratio} times the time of the bursts"
 
 
 def machine_of(report: Any) -> str:
@@ -258,7 +277,7 @@ def chart(directory: Path) -> str:
             f'<rect x="{min(axis, end):.0f}" y="{y}" width="{abs(end - axis):.0f}" height="15" fill="{colour}"/>',
             f'<text {beside} y="{y + 12}">{words}</text>',
         ]
-    caption = f"{machine_of(read(directory, 'single'))}. The axis is logarithmic."
+    caption = f"{machine_of(read(directory, 'single'))}. A selection, on a logarithmic axis."
     parts += [
         f'<path d="M{axis} 8V{bottom}" stroke="#1f2328"/>',
         f'<text x="10" y="{bottom + 18}" fill="#59636e" font-size="12">{escape(caption)}</text>',

@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 import pytest
 
 SCRIPT = Path(__file__).parents[2] / "benches" / "peers.py"
-OPERATIONS = ["claim", "release", "renew", "list_resting", "lock", "handover", "failover"]
+OPERATIONS = ["claim", "reclaim", "release", "renew", "renew_latency", "list_resting", "lock", "handover", "failover"]
 
 
 def write_reports(directory, engine, **changes):

@@ -170,12 +170,14 @@ async fn from_brokers(
     (ttl, wait): (Duration, Duration),
 ) -> Result<Tenure, Failed> {
     let coordination = connect.leases_only().await?;
-    let acquired = match env.within(env.now() + wait, coordination.wait_for(name, ttl)).await {
-        Ok(lease) => Acquire::Held(lease?),
-        // The wait can end before the first reply, so ask once more.
-        Err(_) => coordination.acquire(name, ttl).await?,
-    };
-    match acquired {
+    // A claim that is cancelled at once could use up a fencing token.
+    if !wait.is_zero()
+        && let Ok(lease) = env.within(env.now() + wait, coordination.wait_for(name, ttl)).await
+    {
+        return Ok(Tenure::Direct(lease?));
+    }
+    // The wait can end before the first reply, so ask once more.
+    match coordination.acquire(name, ttl).await? {
         Acquire::Held(lease) => Ok(Tenure::Direct(lease)),
         Acquire::Refused(by) => Err(Failed { status: HELD, why: cell(&format!("{name}: {by}")) }),
     }

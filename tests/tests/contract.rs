@@ -157,6 +157,7 @@ contract! {
         release_under_a_live_presence_is_repeated_until_it_is_stored
         conflict_and_new_status_keep_the_seat_bound
         claims_after_a_look_ahead_read_no_seat
+        many_seats_are_bound_by_their_first_renewal
         process_from_before_the_binding_sees_a_lease_end_at_its_ttl
     }
     lease_many {
@@ -207,6 +208,7 @@ contract! {
     coordination {
         acquired_lease_renews_itself_until_it_is_released
         many_acquired_leases_renew_themselves_and_keep_their_places
+        many_leases_under_a_presence_must_be_seats
         dropped_call_for_many_leases_releases_those_it_got
         wait_for_a_free_lock_takes_two_writes
         wait_for_after_a_cancelled_one_reads_once

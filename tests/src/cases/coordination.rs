@@ -93,6 +93,15 @@ pub async fn many_acquired_leases_renew_themselves_and_keep_their_places<S: Stor
     refused(&other, "seat:a").await;
 }
 
+/// Only seats can be claimed under a presence.
+pub async fn many_leases_under_a_presence_must_be_seats<S: Store>(t: Fixture<S>) {
+    let one = node(&t, "n1").await;
+    let Acquire::Held(presence) = one.announce(json!({})).await.unwrap() else { panic!("it is free") };
+    let requests = ["seat:a", "lock:a"].map(|name| Request { ttl: TTL, ..Request::new(name) });
+    let answers = one.acquire_all_under(presence.handle(), requests).await;
+    assert!(matches!(answers[..], [Ok(Acquire::Held(_)), Err(Error::BadArgument(_))]));
+}
+
 /// The caller never sees these leases, so they must not stay held for their TTL.
 pub async fn dropped_call_for_many_leases_releases_those_it_got<S: Store>(t: Fixture<S>) {
     let faulty = Faulty::new(t.store.clone(), t.env.clone(), |call| match call.about {

@@ -275,6 +275,19 @@ pub async fn claims_after_a_look_ahead_read_no_seat<S: Store>(t: Fixture<S>) {
     refused(&rival, &requests[0]).await;
 }
 
+/// Only seats can be bound, so another class is a bad argument for its own request.
+pub async fn many_seats_are_bound_by_their_first_renewal<S: Store>(t: Fixture<S>) {
+    let node = Node::open(&t, LONG).await;
+    let presence = node.announce(LONG).await;
+    let requests = ["seat:a", "lock:a"].map(|name| terms(&node.leases, name, "n1:1"));
+    let answers = node.leases.claim_all_under(&presence, &requests).await;
+    let [Ok(Claim::Held(seat)), Err(coordproto::answer::Error::BadArgument(_))] = &answers[..] else {
+        panic!("{answers:?}")
+    };
+    node.renew(seat).await;
+    assert_eq!(seat.seat_ttl(), Some(LONG * 4));
+}
+
 /// It never lists, so only the record's age tells it that the bucket has changed.
 pub async fn process_from_before_the_binding_sees_a_lease_end_at_its_ttl<S: Store>(t: Fixture<S>) {
     let early = t.leases_of(SHORT).await;

@@ -298,11 +298,10 @@ impl Api {
 
     /// Gives a class of routes its largest body, and its own places.
     fn limited(&self, class: OpenApiRouter<Api>, body_bytes: usize, places: usize) -> OpenApiRouter<Api> {
-        class
-            .layer(DefaultBodyLimit::disable())
-            .layer(RequestBodyLimitLayer::new(body_bytes))
-            .layer(map_response_with_state(body_bytes, limits::name_body))
-            .layer(from_fn_with_state(Places::new(self, places), take_place))
+        let limit_body = (RequestBodyLimitLayer::new(body_bytes), DefaultBodyLimit::disable());
+        let name_limit = map_response_with_state(body_bytes, limits::name_body);
+        let wait_for_place = from_fn_with_state(Places::new(self, places), take_place);
+        class.layer(limit_body).layer((wait_for_place, name_limit))
     }
 
     /// The routes.
@@ -382,22 +381,27 @@ impl Api {
         let routes = OpenApiRouter::with_openapi(description::Description::openapi());
         let routes = routes.merge(probes).merge(operators).merge(webhooks).merge(waiters).merge(live);
         let (router, description) = routes.merge(coordination::routes(self)).split_for_parts();
+        // A request passes these from top to bottom. Each layer clones all layers below it for each request, and each call
+        // of `Router::layer` adds an allocation to those clones. So one call adds them all.
+        let layers = (
+            map_response_with_state(self.clone(), end_connection),
+            from_fn(unread::announce_close),
+            map_response(error::as_json),
+            from_fn(metrics::count_refused_webhooks),
+            CatchPanicLayer::new(),
+            map_response(limits::name_time),
+            TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, REQUEST_WITHIN),
+            from_fn_with_state(self.clone(), auth::identify),
+            from_fn_with_state(audit::Audit::new(self), audit::record),
+            from_fn(doubt::name_doubt),
+            from_fn_with_state(self.clone(), backup::guard),
+            from_fn_with_state(self.clone(), trust::guard),
+        );
         router
             .layer(from_fn_with_state(parameters::Routes::of(&description), parameters::check))
             .route("/openapi.json", description::route(description, self.0.anonymous_read))
             .fallback(names::no_route)
-            .layer(from_fn_with_state(self.clone(), trust::guard))
-            .layer(from_fn_with_state(self.clone(), backup::guard))
-            .layer(from_fn(doubt::name_doubt))
-            .layer(from_fn_with_state(audit::Audit::new(self), audit::record))
-            .layer(from_fn_with_state(self.clone(), auth::identify))
-            .layer(TimeoutLayer::with_status_code(StatusCode::REQUEST_TIMEOUT, REQUEST_WITHIN))
-            .layer(map_response(limits::name_time))
-            .layer(CatchPanicLayer::new())
-            .layer(from_fn(metrics::count_refused_webhooks))
-            .layer(map_response(error::as_json))
-            .layer(from_fn(unread::announce_close))
-            .layer(map_response_with_state(self.clone(), end_connection))
+            .layer(layers)
             .with_state(self.clone())
     }
 }

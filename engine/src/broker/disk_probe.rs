@@ -14,6 +14,7 @@ use sha2::{Digest, Sha256};
 use super::access::Access;
 use super::blocks::number;
 use super::member::Member;
+use super::output::Alarm;
 use super::process::Slot;
 use crate::env::Env;
 
@@ -67,10 +68,16 @@ impl DiskProbe {
     /// The time of one write, or `limit` if it takes longer.
     ///
     /// # Errors
-    /// Unknown, if the server takes no connection or refuses the write. The first call only creates the stream.
+    /// Unknown, if the server takes no connection, refuses the write, or has reported a write error. The first call only
+    /// creates the stream.
     pub async fn measure(&mut self, limit: Duration) -> Result<Duration, Unknown> {
         let env = self.env.clone();
         let unknown = |cause| Unknown::settled("probe", "disk", cause);
+        // Such a server gives no reply, although its disk does not hang. Its supervisor restarts it.
+        if matches!(*self.slot.alarms().borrow(), Some(Alarm::Write(_))) {
+            self.silent = None;
+            return Err(unknown(Cause::NoResponders));
+        }
         let client = match self.client.take().filter(|client| client.connection_state() == State::Connected) {
             Some(client) => Ok(client),
             None => {

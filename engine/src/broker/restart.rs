@@ -7,6 +7,7 @@
 use std::future::pending;
 use std::io::{self, Write};
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,6 +31,8 @@ const AFTER_WRITE_ERROR: Backoff = Backoff::new(Duration::from_secs(4), Duration
 /// The size of the write that tests the disk, and how often it is tried.
 const TRIAL_BYTES: usize = 1 << 20;
 const TRIAL_EVERY: Duration = Duration::from_secs(1);
+/// A disk that has refused a write hangs, if a later one takes this long.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
 /// How long a new process must run before a write error counts as over. After a repeated error, that spans a renewal.
 const HEALED_AFTER: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(20));
 
@@ -160,7 +163,7 @@ impl Supervisor {
         env.sleep(AFTER_WRITE_ERROR.after(write_errors.saturating_sub(1), env)).await;
         loop {
             let data = self.server.directory.join("data");
-            match tasks::blocking(move || try_write(&data)).await {
+            match self.on_disk(move || try_write(&data)).await {
                 // The disk may have refused the first note.
                 Ok(()) => return self.note(notes).await,
                 Err(error) => tracing::debug!(%error, "broker_disk_refuses_writes"),
@@ -171,7 +174,22 @@ impl Supervisor {
 
     async fn note(&self, notes: Notes) {
         let home = self.server.directory.clone();
-        tasks::blocking(move || notes.write(&home)).await;
+        self.on_disk(move || notes.write(&home)).await;
+    }
+
+    /// Writes to a disk that has failed. If it now hangs, this kills the server, which would otherwise stay a leader.
+    async fn on_disk<T: Send + 'static>(&self, write: impl FnOnce() -> T + Send + 'static) -> T {
+        let Member { env, slot, .. } = &*self.server;
+        let mut written = pin!(tasks::blocking(write));
+        if let Ok(result) = env.within(env.now() + HUNG_AFTER, &mut written).await {
+            return result;
+        }
+        match slot.crash() {
+            Ok(false) => {}
+            Ok(true) => tracing::error!(member = self.server.name(), "broker_disk_hangs"),
+            Err(error) => tracing::error!(member = self.server.name(), %error, "broker_member_not_killed"),
+        }
+        written.await
     }
 
     async fn start_again(&self, mut why: String, attempt: &mut u32) {

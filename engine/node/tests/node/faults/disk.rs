@@ -1,5 +1,7 @@
 //! A broker whose disk refuses writes.
 
+use testbed::disk::SlowDisk;
+
 use super::*;
 
 /// The file size limit of a single broker is lowered. The node's own limit first fails its trial write too.
@@ -40,4 +42,34 @@ async fn member_with_a_write_error_restarts_and_catches_up() {
     }
     fleet_says(&nodes[0], "1 more of 3 members may fail.").await;
     assert_eq!(nodes.iter().map(|node| brokers(node).len()).collect::<Vec<_>>(), [1, 2, 1]);
+}
+
+/// The disk of one member of three refuses every write, and then the sync that tests it hangs.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs strace"]
+async fn strace_broker_on_a_full_disk_goes_on_routing_until_that_disk_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = fleet(dir.path(), 3, 15);
+    let nodes = [0, 1, 2].map(|place| fleet.start(place, &[("RUST_LOG", "info,engine::broker::restart=debug")]));
+    for node in &nodes {
+        node.joined().await;
+    }
+    activate(&nodes[0]).await;
+    let node = &nodes[1];
+    let own = node.pid().unwrap();
+    let probes = node.store_dir.join("server/data/jetstream/TRIAL/streams");
+    node.wait(ROUTED).until("it measures its disk", async || probes.read_dir().is_ok_and(|all| all.count() > 0)).await;
+
+    limit_files(own, Some((1 << 20) - 1));
+    limit_files(brokers(node)[0], Some(0));
+    // The node tries its disk once a second, so this is twice the time after which a silent disk counts as hung.
+    let trials = || node.read("log").matches("broker_disk_refuses_writes").count();
+    node.wait(ROUTED).until("it keeps trying its disk", async || trials() >= 25).await;
+    assert!(!node.read("log").contains("broker_disk_hangs"), "{}", node.read("log"));
+
+    let disk = SlowDisk::attach(own, SlowDisk::HUNG).await.unwrap();
+    limit_files(own, None);
+    node.wait(ROUTED).until("it kills the broker", async || node.read("log").contains("broker_disk_hangs")).await;
+    disk.heal().await.unwrap();
+    well(node).await;
 }

@@ -1,7 +1,5 @@
 //! A broker whose disk refuses writes.
 
-use testbed::disk::SlowDisk;
-
 use super::*;
 
 /// The file size limit of a single broker is lowered. The node's own limit first fails its trial write too.
@@ -44,32 +42,32 @@ async fn member_with_a_write_error_restarts_and_catches_up() {
     assert_eq!(nodes.iter().map(|node| brokers(node).len()).collect::<Vec<_>>(), [1, 2, 1]);
 }
 
-/// The disk of one member of three refuses every write, and then the sync that tests it hangs.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs strace"]
-async fn strace_broker_on_a_full_disk_goes_on_routing_until_that_disk_hangs() {
-    let dir = tempfile::tempdir().unwrap();
-    let fleet = fleet(dir.path(), 3, 15);
+/// Starts three members. The disk of the second then refuses every write of its broker, and the trial write of its node.
+pub(super) async fn second_has_a_full_disk(dir: &Path) -> [Node; 3] {
+    let fleet = fleet(dir, 3, 15);
     let nodes = [0, 1, 2].map(|place| fleet.start(place, &[("RUST_LOG", "info,engine::broker::restart=debug")]));
     for node in &nodes {
         node.joined().await;
     }
     activate(&nodes[0]).await;
     let node = &nodes[1];
-    let own = node.pid().unwrap();
     let probes = node.store_dir.join("server/data/jetstream/TRIAL/streams");
     node.wait(ROUTED).until("it measures its disk", async || probes.read_dir().is_ok_and(|all| all.count() > 0)).await;
-
-    limit_files(own, Some((1 << 20) - 1));
+    limit_files(node.pid().unwrap(), Some((1 << 20) - 1));
     limit_files(brokers(node)[0], Some(0));
+    node.logged("broker_disk_refuses_writes", 1).await;
+    nodes
+}
+
+#[tokio::test]
+async fn member_with_a_full_disk_keeps_its_broker_and_names_no_hang() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = second_has_a_full_disk(dir.path()).await;
+    let node = &nodes[1];
     // The node tries its disk once a second, so this is twice the time after which a silent disk counts as hung.
-    let trials = || node.read("log").matches("broker_disk_refuses_writes").count();
-    node.wait(ROUTED).until("it keeps trying its disk", async || trials() >= 25).await;
+    node.logged("broker_disk_refuses_writes", 25).await;
     assert!(!node.read("log").contains("broker_disk_hangs"), "{}", node.read("log"));
 
-    let disk = SlowDisk::attach(own, SlowDisk::HUNG).await.unwrap();
-    limit_files(own, None);
-    node.wait(ROUTED).until("it kills the broker", async || node.read("log").contains("broker_disk_hangs")).await;
-    disk.heal().await.unwrap();
+    limit_files(node.pid().unwrap(), None);
     well(node).await;
 }

@@ -66,6 +66,20 @@ async fn acquire_time(node: &Node) -> Duration {
 #[ignore = "needs strace"]
 async fn strace_slow_or_hung_leader_is_replaced_within_a_ttl_and_ends_no_seat() {
     tokio::join!(Box::pin(sick_leader(Duration::from_millis(500))), Box::pin(sick_leader(SlowDisk::HUNG)));
+    Box::pin(full_disk_that_then_hangs()).await;
+}
+
+/// The broker has reported a write error, so only the node's own write shows the hang.
+async fn full_disk_that_then_hangs() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = disk::second_has_a_full_disk(dir.path()).await;
+    let node = &nodes[1];
+    let own = node.pid().unwrap();
+    let disk = SlowDisk::attach(own, SlowDisk::HUNG).await.unwrap();
+    limit_files(own, None);
+    node.logged("broker_disk_hangs", 1).await;
+    disk.heal().await.unwrap();
+    well(node).await;
 }
 
 async fn sick_leader(delay: Duration) {

@@ -85,15 +85,16 @@ fn summary(line: &str) -> Result<(usize, u64), String> {
     };
     let path = Path::new(root).join(dir).join(format!("callgrind.{function}.{id}.out"));
     let profile = std::fs::read_to_string(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-    Ok((number, count.saturating_sub(of_test_clock(&profile))))
+    Ok((number, count.saturating_sub(of_tokio_clock(&profile))))
 }
 
-/// The instructions of tokio's test clock in a profile, without the real clock that it calls.
+/// The instructions of tokio's clock in a profile, without the real clock that it calls.
 ///
-/// No program has that clock. `cargo bench` without `-p` builds it in, because the tests of other packages need it.
-fn of_test_clock(profile: &str) -> u64 {
-    let mut lines = profile.lines().skip_while(|line| *line != "fn=tokio::time::instant::variant::now");
-    lines.nth(1).and_then(|own| own.strip_prefix("0 ")?.parse().ok()).unwrap_or(0)
+/// `cargo bench` without `-p` builds a test clock into that module, because the tests of other packages need it. No program has
+/// that clock. Inlining decides which function holds it, so this counts all of them.
+fn of_tokio_clock(profile: &str) -> u64 {
+    let functions = profile.split("\nfn=tokio::time::instant::").skip(1);
+    functions.filter_map(|function| function.lines().nth(1)?.strip_prefix("0 ")?.parse::<u64>().ok()).sum()
 }
 
 /// The counts that the working tree must keep.
@@ -249,10 +250,12 @@ mod tests {
     }
 
     #[test]
-    fn test_clock_counts_without_its_caller_and_its_callee() {
-        let caller = "fn=caller\n0 128\ncfn=tokio::time::instant::variant::now\ncalls=130 0\n0 5120\n\n";
-        let clock = "fn=tokio::time::instant::variant::now\n0 1536\ncfn=real\ncalls=130 0\n0 3584\n";
-        assert_eq!([of_test_clock(caller), of_test_clock(&format!("{caller}{clock}"))], [0, 1536]);
+    fn tokio_clock_counts_without_its_caller_and_its_callee_wherever_it_is_inlined() {
+        let caller = "fn=caller\n0 128\ncfn=tokio::time::instant::Instant::now\ncalls=130 0\n0 5120\n\n";
+        let inlined = "fn=tokio::time::instant::Instant::now\n0 1536\ncfn=real\ncalls=130 0\n0 3584\n";
+        let apart = "fn=tokio::time::instant::Instant::now\n0 128\n\nfn=tokio::time::instant::variant::now\n0 1536\n";
+        let counts = ["", inlined, apart].map(|clock| of_tokio_clock(&format!("{caller}{clock}")));
+        assert_eq!(counts, [0, 1536, 1664]);
     }
 
     fn expected(source: Source) -> Expected {

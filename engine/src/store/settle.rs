@@ -33,6 +33,12 @@ const RESEND_AFTER: Duration = Duration::from_millis(500);
 /// How long any other write waits for each reply within [`election::wait`]. A busy leader replies in time, and gets no copy.
 const ELECTION_RESEND_AFTER: Duration = Duration::from_secs(5);
 
+/// The same for the first copy. A leader that steps down drops the writes under way, and its successor is ready at once.
+const FIRST_RESEND_AFTER: Duration = Duration::from_secs(2);
+
+/// The first copy also gets the time of this many recent writes, so that a far or busy leader has nearly the usual time.
+const FIRST_RESEND_WRITES: u32 = 10;
+
 /// How often a read asks the leader again for a record that only other replicas have.
 const LEADER_REREADS_MAX: u32 = 3;
 
@@ -124,9 +130,12 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
         loop {
             let condition = Condition { over, attempt: self.header(attempt.id) };
             let awaits_election = election::until().is_some_and(|until| env.now() + ELECTION_RESEND_AFTER < until);
+            let is_first_copy = waits == self.earlier_conflicts;
             // A leader that has stopped never replies, so a copy that can be sent again does not wait until the deadline.
             let reply_by = if resends_lost {
                 by.min(env.now() + bucket.notes().distance.allow(RESEND_AFTER, 2))
+            } else if awaits_election && is_first_copy {
+                by.min(env.now() + bucket.notes().distance.allow(FIRST_RESEND_AFTER, FIRST_RESEND_WRITES))
             } else if awaits_election {
                 by.min(env.now() + ELECTION_RESEND_AFTER)
             } else {

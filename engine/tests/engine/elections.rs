@@ -2,13 +2,18 @@
 
 use std::time::Duration;
 
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::key::Key;
 use engine::coordination::Options;
-use engine::env::Env;
+use engine::env::{Env, Instant};
 use engine::slots::buckets::Buckets;
 use engine::slots::fires::Fire;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
+use engine::store::{Bucket, BucketSpec, Condition, Expect, Put, Sent, Store, Write};
 use engine::{Acquire, Coordination, Lease, election};
+use kit::{Hooked, Hooks};
+use parking_lot::Mutex;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const TTL: Duration = Duration::from_secs(30);
@@ -54,6 +59,42 @@ async fn call_that_waits_for_a_leader_is_stored_once_and_knows_it() {
             (Err(_), Err(_)) if seconds == 25 => {}
             other => panic!("{fault:?} for {seconds} s: {other:?}"),
         }
+    }
+}
+
+/// A leader that silently drops this many writes, and answers the later ones.
+struct DropsWrites(Mutex<u32>);
+
+impl Hooks for DropsWrites {
+    async fn send(
+        &self,
+        below: &impl Bucket,
+        key: &Key,
+        write: Write,
+        condition: Option<Condition>,
+        by: Instant,
+    ) -> Result<Sent, Error> {
+        if *self.0.lock() == 0 {
+            return below.send(key, write, condition, by).await;
+        }
+        *self.0.lock() -= 1;
+        below.env().sleep_until(by).await;
+        Err(Unknown::in_flight("put", key.as_str(), Cause::Timeout).into())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn write_that_a_leader_drops_as_it_steps_down_is_sent_again_after_two_seconds_and_then_every_five() {
+    for (dropped, seconds) in [(0, 0), (1, 2), (2, 7), (3, 12)] {
+        let env = Env::seeded(1);
+        let store = Hooked::new(Memory::new(env.clone()), DropsWrites(Mutex::new(dropped)));
+        let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 3 };
+        let bucket = store.open(&spec).await.unwrap();
+        let key = Key::parse("k").unwrap();
+        let began = env.now();
+        let put = election::wait(&env, bucket.put(&key, Write::Value("1".into()), Expect::At(0))).await;
+        assert_eq!(put.unwrap(), Put::Stored(1), "{dropped} dropped");
+        assert_eq!(env.now().since(began).as_secs(), seconds, "{dropped} dropped");
     }
 }
 

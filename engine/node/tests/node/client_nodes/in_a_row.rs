@@ -17,8 +17,9 @@ use crate::prometheus::shipped::read;
 const SEATS: usize = 12;
 const CLIENTS: usize = 3;
 
-/// The pause between two messages during a stop, and how soon each must start its turn. A missed one would wait 30 s.
-const SEND_INTERVAL: Duration = Duration::from_millis(150);
+/// The pause between two messages during a stop. It is so short that some meet the moment in which the leaders move.
+const SEND_INTERVAL: Duration = Duration::from_millis(15);
+/// How soon each must start its turn. A missed one would wait 30 s.
 const TURN_STARTS_WITHIN: Duration = Duration::from_secs(5);
 
 struct Operator {

@@ -6,12 +6,13 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 /// Cargo runs a test in the directory of its package.
-const REPORTS: [&str; 5] = [
+const REPORTS: [&str; 6] = [
     "../tests/released/data/format-1/report.json",
     "../tests/released/data/format-2/report.json",
     "../tests/released/data/format-3/report.json",
     "../tests/released/data/format-4/report.json",
     "../tests/released/data/format-5/report.json",
+    "../tests/released/data/format-6/report.json",
 ];
 
 fn loadgen(args: &[&str]) -> Output {
@@ -58,8 +59,10 @@ fn report_of_each_format_shows_every_stored_value() {
 
 #[test]
 fn compare_of_two_formats_lists_their_figures() {
-    let [first, second, third, fourth, fifth] = REPORTS;
-    for (before, after) in [(first, second), (second, first), (second, third), (third, fourth), (fourth, fifth)] {
+    let [first, second, third, fourth, fifth, sixth] = REPORTS;
+    for (before, after) in
+        [(first, second), (second, first), (second, third), (third, fourth), (fourth, fifth), (fifth, sixth)]
+    {
         let output = loadgen(&["compare", before, after]);
         let text = String::from_utf8(output.stdout).unwrap();
         // Both runs are short and shared their machine, so the comparison is only advice.

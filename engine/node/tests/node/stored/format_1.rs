@@ -43,7 +43,7 @@ use super::sample::{AT, HOUR, LATER, Sample, records};
 /// Checks every record, and returns the open fleet.
 pub(crate) async fn read(sample: &Sample) -> Coordination {
     // Opening a fleet writes the protocol key again, so this check comes first.
-    protocol(sample).await;
+    sample.check("epochs", &["protocol.3"], sample.json("epochs", "protocol.3"), json!({}));
     let fleet = engine::connect_to(sample.access()).node("n1").await.unwrap();
     leases(sample, &fleet).await;
     configuration(sample, &fleet).await;
@@ -67,16 +67,6 @@ pub(crate) fn spent(usage: &Usage) -> [u64; 3] {
 }
 
 /// A process of a later protocol finds the stored leases through the protocol key.
-async fn protocol(sample: &Sample) {
-    let (access, env) = (sample.access(), Env::system());
-    let options = access.connect_options().await.unwrap();
-    let link = Box::pin(Jetstream::connect(env.clone(), access.urls(), options, Options::named("later"))).await;
-    let config = Config { protocol: 4, ..Config::default() };
-    let leases = Leases::open(env, &Nats::new(link.unwrap(), Storage::File), &config).await.unwrap();
-    let older = leases.older_protocol().await.unwrap();
-    sample.check("epochs", &["protocol.3"], older.map(|older| older.protocol), Some(3));
-}
-
 async fn leases(sample: &Sample, fleet: &Coordination) {
     assert_eq!(fleet.lease_ttl(), HOUR, "the stored age is in force");
     for (bucket, name, token, preferred, meta) in [

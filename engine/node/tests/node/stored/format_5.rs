@@ -13,12 +13,18 @@ use super::{format_3, format_4};
 const FORMAT: &str = "format-5";
 
 /// Both open turns of one seat go on after their tool calls, and so does the work of format 4.
-const CONTINUED: &[&[&str]] =
+pub(super) const CONTINUED: &[&[&str]] =
     &[&["look up one", "tool_call_id"], &["look up two", "tool_call_id"], &["Be kind.", "my name is Kim", "who am I"]];
 
 #[tokio::test]
 async fn format_5_buckets_read_back() {
-    let (sample, fleet) = Box::pin(format_4::read(FORMAT, 1300, 12)).await;
+    let (sample, _) = Box::pin(read(FORMAT, 35)).await;
+    sample.assert_all_read();
+}
+
+/// Restores the buckets, and reads what later formats have too. `of_eve` is the spend of the seat with the open turns.
+pub(super) async fn read(format: &str, of_eve: u64) -> (Sample, Coordination) {
+    let (sample, fleet) = Box::pin(format_4::read(format, 1265 + of_eve, 12)).await;
     Box::pin(open_turns(&sample, &fleet)).await;
 
     let history = fleet.histories().remembered().get(("eve", None)).await.unwrap().unwrap().record;
@@ -31,13 +37,13 @@ async fn format_5_buckets_read_back() {
 
     let windows = Windows::at(outcome.at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
     let used = fleet.budgets().used("eve", &windows).await.unwrap();
-    sample.check("budgets", &["seat=3Aeve"], spent(&used.seat), [35; 3]);
+    sample.check("budgets", &["seat=3Aeve"], spent(&used.seat), [of_eve; 3]);
     let lease = LeaseRecord::decode(&sample.payload("leases", "seat.eve")).unwrap();
     sample.check("leases", &["seat.eve"], lease.epoch, Some(1));
     counters(&sample, &[("seat.eve", 1)]);
     // A resume leaves a marker.
     sample.check("positions", &["seat_pause.eve"], fleet.pauses().get("eve").await.unwrap().is_none(), true);
-    sample.assert_all_read();
+    (sample, fleet)
 }
 
 async fn open_turns(sample: &Sample, fleet: &Coordination) {

@@ -27,6 +27,11 @@ pub(crate) fn path(file: &str) -> PathBuf {
     Path::new("../../tests/released/data").join(file)
 }
 
+/// A bucket is a slot of the fleet, or has its whole name, such as `crewlet-group-orders_leases`.
+fn subject(bucket: &str, key: &str) -> String {
+    if bucket.starts_with("crewlet-") { format!("$KV.{bucket}.{key}") } else { format!("$KV.crewlet_{bucket}.{key}") }
+}
+
 pub(crate) fn records<R>(rows: Vec<Row<R>>) -> Vec<R> {
     rows.into_iter().map(|row| row.record).collect()
 }
@@ -89,8 +94,9 @@ impl Sample {
         self.broker.access().clone()
     }
 
+    /// How many buckets the fleet has, without those of groups and budgets.
     pub(crate) fn buckets(&self) -> usize {
-        self.streams.len()
+        self.streams.iter().filter(|stream| stream.name().starts_with("KV_crewlet_")).count()
     }
 
     pub(crate) fn empty_buckets(&self) -> Vec<String> {
@@ -116,7 +122,7 @@ impl Sample {
     /// The key in `bucket` that starts with `prefix`, for a key with a random end.
     #[track_caller]
     pub(crate) fn key(&self, bucket: &str, prefix: &str) -> &str {
-        let bucket = format!("$KV.crewlet_{bucket}.");
+        let bucket = subject(bucket, "");
         let keys = self.messages().filter_map(|message| message.subject.strip_prefix(&bucket));
         let keys: Vec<&str> = keys.filter(|key| key.starts_with(prefix)).collect();
         assert_eq!(keys.len(), 1, "{bucket}{prefix}: {keys:?}");
@@ -148,7 +154,7 @@ impl Sample {
 
     #[track_caller]
     fn message(&self, bucket: &str, key: &str) -> &Message {
-        let subject = format!("$KV.crewlet_{bucket}.{key}");
+        let subject = subject(bucket, key);
         let Some(message) = self.messages().find(|message| message.subject == subject) else {
             panic!("the sample has no {subject}")
         };

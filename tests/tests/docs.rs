@@ -269,9 +269,9 @@ fn every_page_named_in_a_source_is_there() {
     assert!(checked > 100, "only {checked} paths were found");
 }
 
-/// Released programs, alerts and deployment files print these paths. A test of the alerts checks the runbook's headings.
+/// Programs, alerts and deployment files print these paths. A test of the alerts checks the runbook's headings.
 #[test]
-fn released_paths_lead_to_their_answers() {
+fn printed_paths_lead_to_their_answers() {
     for (page, heading) in [
         ("certificates", "Renew a certificate"),
         ("deploy", "systemd"),

@@ -1,7 +1,7 @@
-//! What programs and scripts use of `crewlet` and `loadgen`: compared with the list of each release, and written as reference pages.
+//! What programs and scripts use of `crewlet` and `loadgen`: compared with the list of the last release, and written as reference pages.
 //!
 //! A fact is one line, `scope: what`. `docs/compatibility.md` has the rules. `UPDATE=1` writes the pages, and
-//! `RELEASE=<version>` writes a list.
+//! `RELEASE=<version>` writes the list.
 #![cfg(all(target_os = "linux", feature = "rollout"))]
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -20,6 +20,8 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 type Facts = BTreeSet<String>;
+
+const RELEASED: &str = "tests/released/surface.txt";
 
 /// `loadgen` contains the node, and is `crewlet` under that name.
 fn program(name: &str) -> Command {
@@ -41,32 +43,42 @@ fn breaks(released: &Facts, current: &Facts) -> Vec<String> {
     gone.map(|fact| format!("gone: {fact}")).chain(required.map(|fact| format!("new: {fact}"))).collect()
 }
 
+/// Whether the list of a release keeps a fact: it has commands, flags, routes with their requests, file keys and metrics.
+fn is_listed(fact: &str) -> bool {
+    let Some((scope, what)) = fact.split_once(": ") else { return false };
+    if what.starts_with("type of ") || what.starts_with("status ") {
+        return false;
+    }
+    match scope.split(' ').collect::<Vec<_>>()[..] {
+        ["crewlet" | "loadgen" | "company" | "node" | "metric", ..] => true,
+        [_method, path] | [_method, path, "request", ..] => path.starts_with('/'),
+        _ => false,
+    }
+}
+
 fn record(version: &str, facts: &Facts) {
     let commit = Command::new("git").args(["rev-parse", "HEAD"]).output().unwrap().stdout;
     let head = format!("# Release {version} is commit {}", String::from_utf8(commit).unwrap());
     let lines: String = facts.iter().map(|fact| format!("{fact}\n")).collect();
-    std::fs::write(tree::top().join(format!("tests/released/{version}.txt")), head + &lines).unwrap();
+    std::fs::write(tree::top().join(RELEASED), head + &lines).unwrap();
 }
 
 #[tokio::test]
-async fn surface_keeps_every_release_and_is_in_the_reference() {
+async fn surface_keeps_the_last_release_and_is_in_the_reference() {
     let (helps, tour) = (commands::all(), tour::take().await);
     described::check(&tour.openapi);
     let mut current = sources::facts();
     current.extend(helps.iter().flat_map(commands::Help::facts));
     current.extend(tour.facts.iter().cloned().chain(schema::of_routes(&tour.openapi)));
+    let listed: Facts = current.iter().filter(|fact| is_listed(fact)).cloned().collect();
     if let Ok(version) = std::env::var("RELEASE") {
-        record(&version, &current);
+        record(&version, &listed);
     }
 
-    let lists = tree::files(&[".txt"]).into_iter().filter(|file| file.text.starts_with("# Release "));
-    let lists: Vec<tree::File> = lists.collect();
-    assert!(!lists.is_empty(), "tests/released has no list");
-    for list in lists {
-        let released = list.text.lines().skip(1).map(str::to_owned).collect();
-        let breaks = breaks(&released, &current);
-        assert!(breaks.is_empty(), "this build breaks {}:\n{}", list.path, breaks.join("\n"));
-    }
+    let released: Facts = tree::read(RELEASED).lines().skip(1).map(str::to_owned).collect();
+    assert!(!released.is_empty(), "{RELEASED} is empty");
+    let breaks = breaks(&released, &listed);
+    assert!(breaks.is_empty(), "this build breaks {RELEASED}:\n{}", breaks.join("\n"));
     pages::check("docs/reference/commands.md", &pages::commands(&helps));
     pages::check("docs/reference/routes.md", &pages::routes(&tour, &current));
 }

@@ -1,8 +1,8 @@
-//! Upgrades from released builds. `.ci/long upgrade` builds those, and names their directory in `TESTBED_RELEASES`.
+//! The upgrade from the last release: stop, install, start. `.ci/long upgrade` builds its node, and names it in `TESTBED_RELEASED`.
 #![cfg(target_os = "linux")]
 
 mod directories;
-mod rolling;
+mod fleet;
 
 use std::path::{Path, PathBuf};
 
@@ -10,8 +10,8 @@ use kit::{Fleet, Node, ROUTED, text};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-pub(crate) fn released(version: &str) -> PathBuf {
-    Path::new(&std::env::var_os("TESTBED_RELEASES").expect("run `.ci/long upgrade`")).join(version).join("crewlet")
+fn released() -> PathBuf {
+    std::env::var_os("TESTBED_RELEASED").expect("run `.ci/long upgrade`").into()
 }
 
 async fn stop(mut node: Node) {

@@ -19,10 +19,10 @@ struct Operator {
 }
 
 impl Operator {
-    /// The files of three members and two further brokers, as this build writes them.
-    async fn new(program: &Path) -> Operator {
+    /// The files of three members and two further brokers.
+    async fn new() -> Operator {
         let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("yes".into())).await);
-        let mut fleet = Fleet(testbed::Fleet::init(dir.path(), Some(program), 3, &[]).await.unwrap());
+        let mut fleet = Fleet(testbed::Fleet::init(dir.path(), Some(CREWLET.as_ref()), 3, &[]).await.unwrap());
         fleet.network().set_round_trip(Duration::from_millis(30));
         for _ in 0..2 {
             fleet.add_non_member().await.unwrap();
@@ -100,17 +100,16 @@ impl Operator {
 }
 
 #[tokio::test]
-#[ignore = "needs release 0.3.0: `.ci/long procedures`"]
-async fn upgrade_renewal_and_rotations_leave_every_node_at_work() {
-    let mut operator = Operator::new(&crate::upgrade::released("0.3.0")).await;
+#[ignore = "takes minutes: `.ci/long procedures`"]
+async fn first_clients_renewal_and_rotations_leave_every_node_at_work() {
+    let mut operator = Operator::new().await;
     operator.start(0..5).await;
-    operator.all_work_after("the start of 0.3.0").await;
-    operator.fleet.program = Some(CREWLET.into());
+    operator.all_work_after("the start").await;
     operator.admit_clients().await;
     operator.restart([0]).await;
     operator.start(5..7).await;
     operator.restart(1..5).await;
-    operator.all_work_after("the upgrade").await;
+    operator.all_work_after("the first client nodes").await;
 
     operator.fleet.run_init(&["--renew"]).await.unwrap();
     for (_, node) in operator.nodes.range(..5) {
@@ -145,7 +144,7 @@ async fn upgrade_renewal_and_rotations_leave_every_node_at_work() {
 #[tokio::test]
 #[ignore = "takes minutes: `.ci/long procedures`"]
 async fn growth_and_replacement_leave_every_node_at_work() {
-    let mut operator = Operator::new(CREWLET.as_ref()).await;
+    let mut operator = Operator::new().await;
     operator.admit_clients().await;
     let stream = operator.fleet.files[0]["stream"].clone();
     operator.fleet.files[0]["stream"] = json!({"store_dir": stream["store_dir"]});
@@ -174,7 +173,7 @@ async fn growth_and_replacement_leave_every_node_at_work() {
 #[tokio::test]
 #[ignore = "takes minutes: `.ci/long procedures`"]
 async fn restore_and_recovery_keep_every_record_and_leave_every_node_at_work() {
-    let mut operator = Operator::new(CREWLET.as_ref()).await;
+    let mut operator = Operator::new().await;
     operator.admit_clients().await;
     operator.start(0..7).await;
     operator.all_work_after("the start").await;

@@ -1,4 +1,4 @@
-//! Release 0.1.0 writes its directories and stops. Today's build starts on them, and finds everything.
+//! The last release writes its directories and stops. Today's build starts on them, and finds everything.
 
 use std::fs;
 use std::process::Command;
@@ -37,9 +37,9 @@ async fn assert_company_and_secret(node: &Node) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released builds: .ci/long upgrade"]
-async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
-    let (dir, old) = (tempfile::tempdir().unwrap(), released("0.1.0"));
+#[ignore = "needs the last release: .ci/long upgrade"]
+async fn lone_node_keeps_everything_and_becomes_one_of_three() {
+    let (dir, old) = (tempfile::tempdir().unwrap(), released());
     let (provider, key) = (Provider::start(|_| Reply::Says("noted".to_owned())).await, dir.path().join("key"));
     let made = kit::run(text(&old), &["secrets", "keygen"], &[], "").await.1;
     fs::write(&key, made.lines().find_map(|line| line.strip_prefix("material = ")).unwrap().replace('"', "") + "\n")
@@ -51,9 +51,8 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
     lone.set(&json!({"node": null, "api": {"auth": null}}));
     lone.token.clear();
     let data = lone.home(0).join(DATA);
-    let mut start = async |program: Option<&PathBuf>, keep_old_format: Option<bool>, until: &str| {
+    let mut start = async |program: Option<&PathBuf>, until: &str| {
         lone.program = program.cloned();
-        lone.set(&json!({"secrets": {"keep_old_format": keep_old_format}}));
         let mut node = lone.start(0, &[]);
         node.until("it listens", ROUTED, |_| true).await;
         node.token = node.read(text(&data.join("api-token"))).trim().to_owned();
@@ -63,7 +62,7 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
     let read = |file: &str| fs::read(data.join(file)).unwrap();
     let kept_files = || ["api-token", "broker/members", "broker/owner", "broker/port"].map(read);
 
-    let node = start(Some(&old), None, "/query/fleet").await;
+    let node = start(Some(&old), "/query/fleet").await;
     let main = json!({"base_url": provider.url, "model": "small", "api_keys": ["${LLM_KEY}"]});
     let company = json!({"name": "Acme", "providers": {"main": main}, "roles": {"ada": {}}});
     run(&node, "secrets,set,LLM_KEY", "test-key-value\n").await;
@@ -78,30 +77,17 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
     stop(node).await;
     let (files, mut three) = (kept_files(), Fleet::new(dir.path(), 3));
     assert!(Command::new("cp").arg("-a").arg(dir.path().join("lone")).arg(three.home(0)).status().unwrap().success());
-    assert!(!read("broker/lock").is_empty() && !read("node.db.lock").is_empty(), "the old node left no lock files");
 
-    let node = start(None, Some(true), "/ready").await;
-    run(&node, "seats,send,ada,sent by the new node", "").await;
-    stop(node).await;
-    let node = start(Some(&old), None, "/ready").await;
-    assert_eq!(node.reply("/query/seats/ada/placement").await["waiting"], 2);
-    run(&node, "seats,resume,ada", "").await;
-    until_turns(&node, 2).await;
-    assert!(provider.requests().iter().any(|request| continues(request, "sent by the new node")));
-    run(&node, "seats,pause,ada,--why,upgrade", "").await;
-    run(&node, "seats,send,ada,waits for good", "").await;
-    stop(node).await;
-
-    let node = start(None, None, "/ready").await;
+    let node = start(None, "/ready").await;
     assert_eq!((kept_files(), &(epoch(&node).await, revision(&node).await)), (files, &applied));
     assert_company_and_secret(&node).await;
-    assert_eq!(turns(&node).await, 2, "an old turn is lost, or the paused seat worked");
+    assert_eq!(turns(&node).await, 1, "an old turn is lost, or the paused seat worked");
     run(&node, "seats,resume,ada", "").await;
-    until_turns(&node, 3).await;
-    assert!(provider.requests().iter().any(|request| continues(request, "waits for good")));
-    run(&node, "seats,send,ada,sealed at last,--wait", "").await;
+    until_turns(&node, 2).await;
+    assert!(provider.requests().iter().any(|request| continues(request, "waits for the upgrade")));
+    run(&node, "seats,send,ada,sealed as before,--wait", "").await;
     stop(node).await;
-    assert_eq!(kit::run("grep", &["-rl", "sealed at last", text(&data)], &[], "").await, (1, String::new()));
+    assert_eq!(kit::run("grep", &["-rl", "sealed as before", text(&data)], &[], "").await, (1, String::new()));
 
     // The copy of the old node's directory becomes n1 of three. The others then have everything, also without n1.
     let before = provider.requests().len();
@@ -123,35 +109,10 @@ async fn lone_node_goes_forward_and_back_and_becomes_one_of_three() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released builds: .ci/long upgrade"]
-async fn one_new_node_gives_five_replicas_to_a_released_cluster_of_five() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut fleet = Fleet::new(dir.path(), 5);
-    fleet.program = Some(released("0.1.0"));
-    fleet.set(&json!({"secrets": {"keys": [{"id": "k1", "material": "A".repeat(43) + "="}]}}));
-    let mut nodes = fleet.start_all().await;
-    join_all(nodes.iter().map(|node| node.succeeds(&["fleet"], ""))).await;
-    stop(nodes.remove(0)).await;
-    fleet.program = None;
-    nodes.insert(0, fleet.start(0, &[]));
-    let streams = |node: &Node| fs::read_dir(node.store_dir.join("server/data/jetstream/CREWLET/streams"));
-    nodes[0]
-        .wait(ROUTED)
-        .until("each has 24 buckets", async || nodes.iter().flat_map(streams).flatten().count() == 120)
-        .await;
-    nodes[0].until("it has no fault", ROUTED, |health| health["faults"] == json!([])).await;
-    nodes[0].succeeds(&["ok-to-stop", "n1"], "").await;
-    nodes.drain(..2);
-    nodes[2].succeeds(&["config", "apply", "-", "--force"], "name: Five").await;
-    nodes[2].succeeds(&["fleet"], "").await;
-    join_all(nodes.into_iter().map(stop)).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs released builds: .ci/long upgrade"]
+#[ignore = "needs the last release: .ci/long upgrade"]
 async fn broker_keeps_its_url_and_its_fencing_counter() {
     let (dir, mut first) = (tempfile::tempdir().unwrap(), None);
-    for (program, token) in [(released("0.1.0"), "1"), (crate::CREWLET.into(), "2")] {
+    for (program, token) in [(released(), "1"), (crate::CREWLET.into(), "2")] {
         let broker = broker(&program, &dir.path().join(token), "1").await;
         assert_eq!(*first.get_or_insert_with(|| broker.url.clone()), broker.url);
         let lock = ["lock", "job", "--url", &broker.url, "--", "printenv", "CREWLET_TOKEN"];

@@ -12,6 +12,9 @@ use crate::baseline::first_line;
 /// The environment variable that names another base: a commit, a branch or a tag.
 const BASE: &str = "CREWLET_BASE";
 
+/// What the last release promises.
+const RELEASED: &str = "tests/released/surface.txt";
+
 /// The commit that the working tree is compared with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Base {
@@ -56,7 +59,7 @@ impl Base {
     /// # Errors
     /// Git does not have that commit.
     pub fn last_release() -> Result<Base, String> {
-        let (name, commit) = last_release(&root().join("tests/released"))?;
+        let (name, commit) = last_release()?;
         Base::find(&name, &commit)
     }
 
@@ -176,24 +179,13 @@ fn parent_command() -> String {
     format!("/proc/{}/cmdline", std::os::unix::process::parent_id())
 }
 
-/// The name and the commit of the highest version among the lists of releases.
-fn last_release(directory: &Path) -> Result<(String, String), String> {
-    let mut releases = Vec::new();
-    for entry in fs::read_dir(directory).map_err(at(directory))? {
-        let path = entry.map_err(at(directory))?.path();
-        releases
-            .extend(path.file_name().and_then(|name| version(name.to_str()?)).map(|version| (version, path.clone())));
-    }
-    let (_, path) = releases.into_iter().max().ok_or_else(|| format!("{}: no release", directory.display()))?;
+/// The name and the commit of the last release, from the first line of its list: `# Release VERSION is commit ID`.
+fn last_release() -> Result<(String, String), String> {
+    let path = root().join(RELEASED);
     let list = fs::read_to_string(&path).map_err(at(&path))?;
-    let commit = list.lines().next().and_then(|line| line.split_once(" commit ")?.1.get(..40));
-    let commit = commit.ok_or_else(|| format!("{}: the first line names no commit", path.display()))?;
-    Ok((format!("release {}", path.file_stem().unwrap_or_default().display()), commit.to_owned()))
-}
-
-/// The numbers in a file name such as `0.1.0.txt`.
-fn version(file: &str) -> Option<Vec<u64>> {
-    file.strip_suffix(".txt")?.split('.').map(|number| number.parse().ok()).collect()
+    let named = list.lines().next().and_then(|line| line.strip_prefix("# Release ")?.split_once(" is commit "));
+    let (version, commit) = named.ok_or_else(|| format!("{RELEASED}: the first line names no release"))?;
+    Ok((format!("release {version}"), commit.to_owned()))
 }
 
 /// The last commit that changed `file`, in the repository of `directory`.
@@ -243,10 +235,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn last_release_is_the_highest_version() {
-        assert!(version("0.10.0.txt") > version("0.9.1.txt") && version("0.9.1.txt").is_some());
-        assert_eq!((version("tolerated.txt"), version("data")), (None, None));
-        let (name, commit) = last_release(&root().join("tests/released")).unwrap();
+    fn last_release_is_named_by_its_list() {
+        let (name, commit) = last_release().unwrap();
         assert!(name.starts_with("release ") && commit.bytes().all(|byte| byte.is_ascii_hexdigit()), "{name} {commit}");
     }
 

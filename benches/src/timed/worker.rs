@@ -1,14 +1,12 @@
 //! Runs the operations that the gate names on standard input, and replies with their time on standard output.
 //!
-//! The gate also compiles this file alone against the base commit. So it uses only the API of release 0.1.0, and nothing of
-//! this crate. Tests: in this file.
+//! The gate also drives the worker of a base commit, so the lines of [`main`] keep their meaning. Tests: in this file.
 
 use std::collections::HashMap;
 use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::answer;
 use coordproto::api::requests::Storage;
 use coordproto::key::{Class, Resource};
 use coordproto::lease::LeaseRequest;
@@ -22,7 +20,6 @@ use engine::slots::budgets::{Budgets, Caps};
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
 use engine::{slots, tasks};
-use futures_util::future::join_all;
 use jiff::Timestamp;
 
 type Outcome<T = ()> = Result<T, Box<dyn Error>>;
@@ -282,18 +279,6 @@ fn granted(claim: Claim) -> Outcome<Lease> {
     match claim {
         Claim::Held(lease) => Ok(lease),
         other => Err(format!("a seat was not granted: {other:?}").into()),
-    }
-}
-
-/// Stands in for `Leases::claim_all` in a base that lacks it. A type's own method takes precedence.
-#[allow(dead_code, reason = "only an older base uses it")]
-trait ClaimAll {
-    async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, answer::Error>>;
-}
-
-impl ClaimAll for Leases<Nats> {
-    async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, answer::Error>> {
-        join_all(requests.iter().map(|request| self.claim(request))).await
     }
 }
 

@@ -105,7 +105,9 @@ pub const ALL: [Path; 34] = [
     }),
     Path::quick("tally: spend after the fact", || {
         let windows = windows();
-        on(budget(), move |record| done(tally::post_charge(Some(record), &windows, 1_234)))
+        on(budget(), move |record| {
+            done(tally::charge_all(Some(record), [tally::Charge::Post { tokens: 1_234, windows: &windows }]))
+        })
     }),
     Path::quick("attempt: the header of a write, 10 others", || {
         on(trail(10), |trail| {

@@ -128,18 +128,9 @@ pub fn find(record: &BudgetRecord, revision: u64, batch: &Batch) -> Option<Reply
 /// Counts `batches`, in order, in the record that stands at `revision` and was written at `written`. Returns the record to write,
 /// if any, and a reply to each batch.
 ///
-/// A batch that other processes may have too must be `named` in the record.
-pub fn count<'a>(
-    record: Option<&BudgetRecord>,
-    revision: u64,
-    written: Timestamp,
-    batches: impl IntoIterator<Item = (&'a Batch, bool)>,
-) -> (Option<BudgetRecord>, Vec<Reply>) {
-    count_with(record, revision, written, batches, |_, _| {})
-}
-
-/// As [`count`]. It calls `also` after the charges of each new batch, with its position.
-pub(crate) fn count_with<'a>(
+/// A batch that other processes may have too must be `named` in the record. `also` is called after the charges of each new
+/// batch, with its position.
+pub(crate) fn count<'a>(
     record: Option<&BudgetRecord>,
     revision: u64,
     written: Timestamp,

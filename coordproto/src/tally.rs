@@ -148,12 +148,6 @@ pub fn charge(
     one(record, Charge::Judged { tokens, windows, ceilings, now })
 }
 
-/// Counts tokens already spent, without a verdict. Returns the record to write, if any, and the counters after it.
-pub fn post_charge(record: Option<&BudgetRecord>, windows: &Windows, tokens: u64) -> (Option<BudgetRecord>, Usage) {
-    let (record, charged) = one(record, Charge::Post { tokens, windows });
-    (record, charged.usage)
-}
-
 /// Several charges in one write, judged in order. Returns the record to write, if any, and an answer for each. The result
 /// equals that of separate writes.
 pub fn charge_all<'a>(

@@ -33,7 +33,7 @@ struct Stored {
 impl Stored {
     fn write_at(&mut self, now: &str, batches: &[&Batch]) -> Vec<Reply> {
         let named = batches.iter().map(|batch| (*batch, true));
-        let (written, replies) = count(self.record.as_ref(), self.revision, instant(now), named);
+        let (written, replies) = count(self.record.as_ref(), self.revision, instant(now), named, |_, _| {});
         if let Some(written) = written {
             // What is read has passed through the store.
             (self.record, self.revision) = (Some(BudgetRecord::decode(&written.encode()).unwrap()), self.revision + 1);

@@ -1,14 +1,12 @@
 //! A batch of charges with the steps of reservations, and its reply.
 //!
-//! Without steps, both have the wire form of release 0.2.0. With them they are lists, which that release refuses to read.
 //! Uses [`crate::batch`]. Tests: `reserve/tests.rs`.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 use jiff::Timestamp;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use super::{Open, Step, tightest};
 use crate::answer::Cause;
@@ -18,7 +16,7 @@ use crate::tally::{Charged, Verdict};
 use crate::window::{ByPeriod, Windows};
 
 /// What one process writes to a record together.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Order {
     /// Its name, and its charges.
@@ -28,26 +26,13 @@ pub struct Order {
 }
 
 /// The reply to an order.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Replied {
     /// Whether it is counted.
     pub reply: Reply,
     /// The positions of the steps that had no room.
     pub refused: Vec<usize>,
-}
-
-fn encode<T: Serialize>(first: &impl Serialize, more: &[T]) -> Bytes {
-    let encoded = if more.is_empty() { serde_json::to_vec(first) } else { serde_json::to_vec(&(first, more)) };
-    encoded.expect("numbers and texts").into()
-}
-
-fn decode<F: DeserializeOwned, T: DeserializeOwned>(message: &[u8]) -> serde_json::Result<(F, Vec<T>)> {
-    if message.starts_with(b"[") {
-        serde_json::from_slice(message)
-    } else {
-        Ok((serde_json::from_slice(message)?, Vec::new()))
-    }
 }
 
 impl Order {
@@ -58,7 +43,7 @@ impl Order {
 
     /// Writes it as a message.
     pub fn encode(&self) -> Bytes {
-        encode(&self.batch, &self.steps)
+        serde_json::to_vec(self).expect("numbers and texts").into()
     }
 
     /// Reads a message.
@@ -66,7 +51,7 @@ impl Order {
     /// # Errors
     /// One that does not decode.
     pub fn decode(message: &[u8]) -> serde_json::Result<Order> {
-        decode(message).map(|(batch, steps)| Order { batch, steps })
+        serde_json::from_slice(message)
     }
 
     /// As [`batch::find`].
@@ -115,7 +100,7 @@ impl From<Reply> for Replied {
 impl Replied {
     /// Writes it as a message.
     pub fn encode(&self) -> Bytes {
-        encode(&self.reply, &self.refused)
+        serde_json::to_vec(self).expect("numbers and texts").into()
     }
 
     /// Reads a message.
@@ -123,11 +108,14 @@ impl Replied {
     /// # Errors
     /// One that does not decode.
     pub fn decode(message: &[u8]) -> serde_json::Result<Replied> {
-        decode(message).map(|(reply, refused)| Replied { reply, refused })
+        serde_json::from_slice(message)
     }
 }
 
-/// As [`batch::count`], for orders. It first counts the reservations that have expired.
+/// Counts `orders` in the record that stands at `revision` and was written at `written`, after the reservations that have
+/// expired. Returns the record to write, if any, and a reply to each order.
+///
+/// An order that other processes may have too must be named in the record: pass `true` with it.
 ///
 /// # Errors
 /// Reservations that do not decode.
@@ -143,7 +131,7 @@ pub fn count(
         open.expire(&mut record, windows, now);
     }
     let batches = orders.iter().map(|(order, named)| (&order.batch, *named));
-    let (mut counted, replies) = batch::count_with(record.as_deref(), revision, written, batches, |position, tally| {
+    let (mut counted, replies) = batch::count(record.as_deref(), revision, written, batches, |position, tally| {
         let Order { batch, steps } = orders[position].0;
         let refused = Vec::from_iter((0..steps.len()).filter(|step| !open.apply(tally, &steps[*step])));
         open.refused.extend((!refused.is_empty()).then_some((batch.sender, batch.number, refused)));

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::batch::{self, Batch, Reply};
+use crate::batch::Reply;
 use crate::window::Zone;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -85,13 +85,12 @@ fn hold_that_expires_after_midnight_is_spent_in_the_new_day() {
 }
 
 #[test]
-fn released_functions_keep_the_holds_and_read_only_orders_without_steps() {
+fn order_without_steps_keeps_the_holds() {
     let (mut stored, item) = (Stored::default(), Item { tokens: 5, windows: at(0).0, check: None });
     stored.write(&[take(60, 0)]);
-    let plain: Batch = serde_json::from_slice(&Order::new(vec![item], Vec::new()).encode()).unwrap();
-    stored.0 = batch::count(stored.0.as_ref(), 1, at(0).1, [(&plain, false)]).0;
+    let plain = Order::new(vec![item], Vec::new());
+    stored.0 = count(stored.0.as_ref(), 1, at(0).1, &[(&plain, false)]).unwrap().0;
     assert_eq!(stored.meter(0), [5, 5, 60]);
-    assert!(serde_json::from_slice::<Batch>(&Order::new(Vec::new(), vec![take(1, 0)]).encode()).is_err());
 }
 
 #[test]

@@ -16,6 +16,11 @@ fn windows_in(name: &str, at: &str) -> Windows {
     Windows::at(instant(at), &zone(name)).unwrap()
 }
 
+fn post_charge(record: Option<&BudgetRecord>, windows: &Windows, tokens: u64) -> (Option<BudgetRecord>, Usage) {
+    let (record, charged) = charge_all(record, [Charge::Post { tokens, windows }]);
+    (record, charged[0].usage)
+}
+
 fn windows(at: &str) -> Windows {
     windows_in("UTC", at)
 }

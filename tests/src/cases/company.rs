@@ -83,7 +83,7 @@ pub async fn company_charged_by_many_nodes_is_judged_in_sequence<S: Store>(t: Fi
     let calls = store.take();
     assert!(calls.asked > 0 && calls.total() < 4 * charges.len() as u64, "{calls:?}");
     charges.sort_unstable_by_key(|(_, charge)| charge.counters.org.day.spent);
-    let (mut record, _) = tally::post_charge(None, &windows(), before);
+    let (mut record, _) = tally::charge_all(None, [tally::Charge::Post { tokens: before, windows: &windows() }]);
     for (tokens, charge) in &charges {
         let (next, alone) = tally::charge(record.as_ref(), &windows(), &caps.org, *tokens, noon());
         record = next;

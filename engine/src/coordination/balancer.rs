@@ -19,6 +19,8 @@ mod releases;
 mod reports;
 mod share;
 mod sweep;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -190,8 +192,6 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     /// The last known live nodes. They are incomplete until the balancer `has_listed` them.
     nodes: BTreeMap<String, Node>,
     has_listed: bool,
-    /// The nodes that can be the placer.
-    placers: BTreeSet<String>,
     /// The nodes that have a presence record.
     present_nodes: BTreeSet<String>,
     /// When the store last returned `present_nodes`.
@@ -275,7 +275,6 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             groups: catalog.map(Groups::of),
             nodes: BTreeMap::new(),
             has_listed: false,
-            placers: BTreeSet::new(),
             present_nodes: BTreeSet::new(),
             names_read_at: now,
             store_was_away: false,
@@ -357,9 +356,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             BackgroundResult::Sent => self.messages_in_flight -= 1,
             BackgroundResult::ToSelf(message) => self.hear(message),
             BackgroundResult::LookedAhead(Ok(())) => {}
-            BackgroundResult::LookedAhead(Err(error)) => {
-                tracing::debug!(target: "crewlet::seats::host", %error, "offered_seats_unread")
-            }
+            BackgroundResult::LookedAhead(Err(error)) => tracing::debug!(%error, "offered_seats_unread"),
         }
     }
 
@@ -450,7 +447,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     fn announce(&mut self) {
         if self.announcements_left > 0 {
             self.announcements_left -= 1;
-            let message = Message::Node { id: self.fleet.node().to_owned(), node: self.own_node(), places: true };
+            let message = Message::Node { id: self.fleet.node().to_owned(), node: self.own_node() };
             self.send(SUBJECT.to_owned(), message);
         }
     }

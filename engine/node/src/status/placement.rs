@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use coordproto::lease::oldest_beside;
-use coordproto::placement::{Fleet, Node, obstacle};
+use coordproto::placement::{Node, obstacle, unplaceable};
 use coordproto::presence::Presence;
 use engine::lease::LeaseView;
 
@@ -61,10 +61,10 @@ pub(super) fn unheld(
     held: &[HeldView],
 ) -> (Vec<String>, Vec<UnplaceableView>) {
     let roles = &applied.company.roles;
-    let fleet = Fleet::new(roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement)), live);
+    let seats = roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
     let mut listed: HashSet<&str> = held.iter().map(|held| &*held.name).collect();
     // A withdrawn node keeps its seats while no other may hold them.
-    let unplaceable = fleet.unplaceable().filter(|(seat, _)| listed.insert(seat));
+    let unplaceable = unplaceable(seats, live).filter(|(seat, _)| listed.insert(seat));
     let unplaceable = unplaceable.map(|(seat, why)| UnplaceableView { name: seat.to_owned(), why }).collect();
     (roles.keys().filter(|seat| !listed.contains(seat.as_str())).cloned().collect(), unplaceable)
 }

@@ -17,9 +17,6 @@ use crate::store::Store;
 use super::sweep::SWEEP_EVERY;
 use super::{BackgroundResult, Balancer, Ended, HeldSeat, Workload};
 
-/// Released log filters name this module of the node.
-const LOG_TARGET: &str = "crewlet::seats::claims";
-
 /// How many claims a pass begins with. Each granted claim allows one more, so a closed gate or an outage costs few requests.
 const CLAIMS_MIN: usize = 8;
 
@@ -186,12 +183,12 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 self.start(handle, number, lease);
             }
             Ok(Acquire::Refused(refusal @ Refusal::OlderProtocol { .. })) => {
-                tracing::warn!(target: LOG_TARGET, %refusal, "seat_claims_blocked_by_older_protocol");
+                tracing::warn!(%refusal, "seat_claims_blocked_by_older_protocol");
                 self.halt(handle);
             }
             Ok(Acquire::Refused(_)) => self.claims.has_missed = true,
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, seat = handle, %error, "seat_claim_unknown");
+                tracing::warn!(seat = handle, %error, "seat_claim_unknown");
                 self.halt(handle);
             }
         }

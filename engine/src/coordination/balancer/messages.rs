@@ -12,9 +12,6 @@ use coordproto::company::Placement;
 use coordproto::placement::Node;
 use serde::{Deserialize, Serialize};
 
-/// Released log filters name this module of the node.
-const LOG_TARGET: &str = "crewlet::seats::messages";
-
 /// The subject of messages to every balancer. Each balancer also has a subject below it.
 pub const SUBJECT: &str = "seats";
 
@@ -34,18 +31,6 @@ pub(super) enum Message {
         id: String,
         /// What it says about itself.
         node: Node,
-        /// Whether it can be the placer. Releases before 0.3.0 cannot.
-        #[serde(default)]
-        places: bool,
-    },
-    /// A node gave up a seat, in a fleet with a release before 0.3.0.
-    Released {
-        /// The node.
-        node: String,
-        /// The seat's handle.
-        seat: String,
-        /// Whether the node gives up all of its seats.
-        withdrawn: bool,
     },
     /// To the placer, which answers at once with an [`Offer`].
     Report(Report),
@@ -96,7 +81,7 @@ impl Message {
     pub(super) async fn send(&self, env: &Env, broadcast: &Broadcast, subject: &str) {
         let sent = env.within(env.now() + SEND_WITHIN, broadcast.send(subject, self.encode().into())).await;
         if !matches!(sent, Ok(Ok(()))) {
-            tracing::debug!(target: LOG_TARGET, subject, "seat_message_not_sent");
+            tracing::debug!(subject, "seat_message_not_sent");
         }
     }
 }
@@ -112,7 +97,7 @@ pub(super) fn subject_of(node: &str) -> String {
 /// Speaks for a node that has died, and whose seats are released. Only the balancers know which of them is the placer.
 pub async fn announce_end(env: &Env, broadcast: &Broadcast, id: &str, seats: Vec<String>) {
     let node = Node { withdrawn: true, seats: Some(0), ..Node::default() };
-    Message::Node { id: id.to_owned(), node, places: true }.send(env, broadcast, SUBJECT).await;
+    Message::Node { id: id.to_owned(), node }.send(env, broadcast, SUBJECT).await;
     for returned in seats.chunks(LIST_MAX) {
         let report = Report { node: id.to_owned(), returned: returned.to_vec(), ..Report::default() };
         Message::Report(report).send(env, broadcast, SUBJECT).await;

@@ -20,9 +20,6 @@ use super::share::Groups;
 use super::sweep::SWEEP_EVERY;
 use super::{BackgroundResult, Balancer, Workload};
 
-/// Released log filters name this module of the node.
-const LOG_TARGET: &str = "crewlet::seats::placer";
-
 /// How long a node waits for seats before the placer suspects a lost message. A waiting node reports twice in this time.
 const WAIT_MAX: Duration = SWEEP_EVERY.saturating_mul(2);
 
@@ -244,7 +241,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 changes.into_iter().for_each(|(seat, place)| placer.note(&place.node, &[seat], place.is_held));
             }
             Err(error) => {
-                tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped");
+                tracing::debug!(%error, "seat_sweep_skipped");
                 placer.failures += 1;
                 pause *= 1 + placer.failures.min(FAILURES_MAX);
             }
@@ -273,7 +270,7 @@ async fn read_places<S: Store>(
     match fleet.hints_of(&free).await {
         Ok(hints) => places.extend(hints.into_iter().filter_map(|(name, node)| place(&name, node, false))),
         // Without hints the seats may go to other nodes than before.
-        Err(error) => tracing::debug!(target: LOG_TARGET, %error, "placement_hints_unread"),
+        Err(error) => tracing::debug!(%error, "placement_hints_unread"),
     }
     Ok(places)
 }

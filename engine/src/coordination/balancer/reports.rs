@@ -10,11 +10,8 @@ use crate::env::Instant;
 use crate::store::Store;
 use coordproto::placement::{Node, SEATS, obstacle};
 
-use super::messages::{Demand, LIST_MAX, Message, Offer, Report, SUBJECT};
+use super::messages::{Demand, LIST_MAX, Message, Offer, Report};
 use super::{Balancer, Workload};
-
-/// Released log filters name this module of the node.
-const LOG_TARGET: &str = "crewlet::seats::reports";
 
 /// The least time between two reports of released seats.
 const GATHER: Duration = Duration::from_millis(100);
@@ -51,7 +48,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let own = self.fleet.node();
         let serves = |(id, node): &(&String, &Node)| match *id == own {
             true => !self.is_withdrawn,
-            false => !node.withdrawn && self.placers.contains(*id),
+            false => !node.withdrawn && node.roles.contains(SEATS),
         };
         self.nodes.iter().filter(|(id, _)| !self.reports.passed.contains(*id)).find(serves).map_or(own, |(id, _)| id)
     }
@@ -64,15 +61,6 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Tells the placer that a seat is free.
     pub(super) fn released(&mut self, seat: String) {
         let now = self.env.now();
-        let own = self.fleet.node();
-        let is_older =
-            |(id, node): (&String, &Node)| id != own && !self.placers.contains(id) && node.roles.contains(SEATS);
-        if self.nodes.iter().any(is_older) {
-            let node = own.to_owned();
-            let seat = seat.clone();
-            let withdrawn = self.is_withdrawn;
-            self.send(SUBJECT.to_owned(), Message::Released { node, seat, withdrawn });
-        }
         self.reports.returned.push(seat);
         if self.seats.is_empty() {
             self.announce();
@@ -172,7 +160,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     fn pass_placer(&mut self) {
         let placer = std::mem::take(&mut self.reports.placer);
         if !self.reports.passed.contains(&placer) {
-            tracing::info!(target: LOG_TARGET, placer, "seat_placer_passed");
+            tracing::info!(placer, "seat_placer_passed");
             self.reports.passed.insert(placer);
             self.report_at(self.env.now());
         }

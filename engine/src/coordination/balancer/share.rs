@@ -1,6 +1,6 @@
 //! A node's share of the seats: how many it lacks, and which it gives up.
 //!
-//! A plan reads the node's own seats, not all of the catalog. Uses [`coordproto::placement`]. Tests: in this file.
+//! A plan reads the node's own seats, not all of the catalog. Uses [`coordproto::placement`]. Tests: `tests.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,60 +68,5 @@ impl Groups {
         plan.surplus.reverse();
         plan.leave = own.into_values().flatten().map(str::to_owned).collect();
         plan
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use crate::env::Env;
-    use coordproto::placement::{Fleet, Own};
-    use serde_json::json;
-
-    use super::*;
-
-    impl Catalog for BTreeMap<String, Placement> {
-        fn version(&self) -> u64 {
-            1
-        }
-
-        fn placement(&self, seat: &str) -> Option<&Placement> {
-            self.get(seat)
-        }
-
-        fn seats(&self) -> Box<dyn Iterator<Item = (&str, &Placement)> + Send + '_> {
-            Box::new(self.iter().map(|(seat, placement)| (seat.as_str(), placement)))
-        }
-    }
-
-    /// Nodes of older releases follow [`Fleet::plan`], and all shares must add up.
-    #[tokio::test]
-    async fn plan_in_random_fleets_equals_that_of_older_releases() {
-        let env = Env::seeded(1);
-        let placements = [json!({}), json!({"node": "n0"}), json!({"node": "n1"}), json!({"labels": {"zone": "z0"}})];
-        let placements: [Placement; 4] = placements.map(|placement| serde_json::from_value(placement).unwrap());
-        for _ in 0..300 {
-            let seat = |at| (format!("s{at:02}"), placements[env.below(4) as usize].clone());
-            let groups = Groups::of(Arc::new(BTreeMap::from_iter((0..env.below(30)).map(seat))));
-            let node = |at| {
-                let (zone, withdrawn) = (format!("z{}", env.below(2)), env.below(4) == 0);
-                let about = json!({"roles": ["seats"], "labels": {"zone": zone}, "withdrawn": withdrawn});
-                (format!("n{at}"), Node::read(Some(&about)))
-            };
-            let nodes: BTreeMap<_, _> = (0..2 + env.below(3)).map(node).collect();
-            let held: Vec<String> = (0..30).rev().filter(|_| env.below(2) == 0).map(|at| format!("s{at:02}")).collect();
-            let (held, none) = (held.iter().map(String::as_str).collect::<Vec<_>>(), BTreeSet::new());
-            let older = Fleet::new(groups.catalog.seats(), &nodes).plan(Own {
-                node: "n1",
-                held: &held,
-                free: &none,
-                hinted: &none,
-            });
-            let Plan { room, surplus, mut leave } = groups.plan(&nodes, "n1", &held);
-            leave.sort_unstable();
-            let room: usize = room.iter().map(|(_, room)| room).sum();
-            assert_eq!((room, surplus, leave), (older.room, older.surplus, older.leave));
-        }
     }
 }

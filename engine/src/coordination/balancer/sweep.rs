@@ -17,9 +17,6 @@ use super::messages::Message;
 use super::share::Plan;
 use super::{BackgroundResult, Balancer, Recall, Workload};
 
-/// Released log filters name this module of the node.
-const LOG_TARGET: &str = "crewlet::seats::sweep";
-
 /// The longest time between two sweeps.
 pub(super) const SWEEP_EVERY: Duration = Duration::from_secs(5);
 
@@ -78,7 +75,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.is_sweeping = false;
         let names = match names {
             Ok(names) => names.iter().filter_map(|name| node_id(name)).collect::<BTreeSet<String>>(),
-            Err(error) => return tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped"),
+            Err(error) => return tracing::debug!(%error, "seat_sweep_skipped"),
         };
         let now = self.env.now();
         let silence = now.since(std::mem::replace(&mut self.names_read_at, now));
@@ -119,7 +116,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let leases = match nodes {
             Ok(leases) => leases,
             Err(error) => {
-                tracing::debug!(target: LOG_TARGET, %error, "seat_sweep_skipped");
+                tracing::debug!(%error, "seat_sweep_skipped");
                 // The listing was only a check, and the names are enough for this sweep.
                 if self.has_listed && self.knows_all() {
                     self.relist_nodes_at = self.env.now() + usual;
@@ -134,8 +131,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             let Some(id) = node_id(lease.resource.name()) else { continue };
             has_new |= !self.nodes.contains_key(&id);
             if !self.announced_until.contains_key(&id) {
-                let about = Presence::read(lease.meta.as_ref());
-                self.learn(id.clone(), about.placement(), about.places == Some(true));
+                self.learn(id.clone(), Presence::read(lease.meta.as_ref()).placement());
             }
             listed.insert(id);
         }
@@ -154,22 +150,16 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         };
         for (id, _) in self.nodes.extract_if(.., is_gone) {
             self.placer.node_gone(&id);
-            self.placers.remove(&id);
             self.reports.passed.remove(&id);
         }
         self.place();
     }
 
     /// Notes what a node says about itself. Returns whether it takes seats from now on.
-    fn learn(&mut self, id: String, node: Node, places: bool) -> bool {
+    fn learn(&mut self, id: String, node: Node) -> bool {
         let takes_seats = id != self.fleet.node() && !node.withdrawn;
         if node.withdrawn && id != self.fleet.node() {
             self.placer.node_withdrawn(&id);
-        }
-        if places {
-            self.placers.insert(id.clone());
-        } else {
-            self.placers.remove(&id);
         }
         // One that restarts quickly stays in the list, and only withdraws meanwhile.
         let joins = self.nodes.insert(id, node).is_none_or(|known| known.withdrawn) && takes_seats;
@@ -241,31 +231,22 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn hear(&mut self, message: Message) {
         match message {
             Message::Node { id, .. } if id == self.fleet.node() => {}
-            Message::Node { id, node, places } => self.hear_of(id, node, places),
-            // These nodes also report it.
-            Message::Released { node, .. } if node == self.fleet.node() || self.placers.contains(&node) => {}
-            Message::Released { node, seat, withdrawn } => {
-                self.placer.note(&node, &[seat], false);
-                self.place();
-                if let Some(known) = self.nodes.get(&node).filter(|known| withdrawn && !known.withdrawn).cloned() {
-                    self.hear_of(node, Node { withdrawn, ..known }, false);
-                }
-            }
+            Message::Node { id, node } => self.hear_of(id, node),
             Message::Report(report) => self.take_report(report),
             Message::Offer(offer) => self.take_offer(offer),
         }
     }
 
     /// Takes note of a node's message about itself. It may change the shares and the placer.
-    fn hear_of(&mut self, id: String, node: Node, places: bool) {
+    fn hear_of(&mut self, id: String, node: Node) {
         let now = self.env.now();
         let is_same = |known: &Node| *known == Node { seats: known.seats, ..node.clone() };
-        if self.nodes.get(&id).is_some_and(is_same) && self.placers.contains(&id) == places {
+        if self.nodes.get(&id).is_some_and(is_same) {
             return;
         }
         self.announced_until.insert(id.clone(), now + SWEEP_EVERY);
         self.reports.passed.remove(&id);
-        if self.learn(id, node, places) {
+        if self.learn(id, node) {
             self.sweep_at = self.sweep_at.min(if self.is_withdrawn { self.tick_at } else { self.give_surplus_at });
             if let Some(Settling { since, ends }) = self.settling.as_mut().filter(|settling| now < settling.ends) {
                 *ends = (now + SETTLE_AFTER_JOIN).clamp(*ends, *since + SETTLE_MAX);

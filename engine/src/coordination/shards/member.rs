@@ -80,7 +80,6 @@ fn about(is_leaving: bool) -> Presence {
     let mut about = Presence::default();
     about.roles = Some(vec![SEATS.to_owned()]);
     about.withdrawn = Some(is_leaving);
-    about.places = Some(true);
     about
 }
 

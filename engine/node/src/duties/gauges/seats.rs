@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use coordproto::placement::{Fleet, Node, SEATS};
+use coordproto::placement::{self, Node, SEATS};
 use engine::env::Instant;
 use tokio::sync::watch;
 
@@ -54,8 +54,8 @@ async fn read(parts: &Parts, present: &Nodes) -> Reading {
         return Ok(counted.map(|held| (&SEATS_HELD, None, held as f64)).into_iter().collect());
     };
     let roles = &applied.company.roles;
-    let fleet = Fleet::new(roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement)), &nodes);
-    let unplaceable: HashSet<&str> = fleet.unplaceable().map(|(seat, _)| seat).collect();
+    let seats = roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
+    let unplaceable: HashSet<&str> = placement::unplaceable(seats, &nodes).map(|(seat, _)| seat).collect();
     let placeable = roles.len() - unplaceable.len();
     // A withdrawn node keeps the seats that no other node may hold, so its count may include unplaceable ones.
     if counted == Some(placeable) && hosts().all(|node| !node.withdrawn || node.seats == Some(0)) {

@@ -1,8 +1,7 @@
-//! Placement when the placer's advice is missing or wrong, and beside nodes of release 0.2.0.
+//! Placement when the placer's advice is missing or wrong.
 
 use engine::{Acquire, Lease};
 use futures_util::future::join_all;
-use serde_json::Value;
 
 use super::bursts::writes_seat;
 use super::*;
@@ -12,40 +11,18 @@ const THREE: [(&str, usize); 3] = [("n1", 10), ("n2", 10), ("n3", 10)];
 
 type Held = Lease<Buckets<Memory>>;
 
-/// A node as release 0.2.0 shows itself, with the first `seats` seats. Its id would make it the placer.
-async fn older(fleet: &Fleet, seats: usize) -> (Coordination<Buckets<Memory>>, Held, Vec<Held>) {
-    let node = Coordination::open(fleet.env.clone(), &fleet.memory, options("n0")).await.unwrap();
+/// A node that holds the first `seats` seats, and whose messages are all lost.
+async fn unheard(fleet: &Fleet, seats: usize) -> (Coordination<Buckets<Memory>>, Held, Vec<Held>) {
+    let node = Coordination::open(fleet.env.clone(), &fleet.memory, options("n9")).await.unwrap();
     let Ok(Acquire::Held(presence)) = node.announce(json!({"roles": ["seats"]})).await else { panic!("it is new") };
     let held = join_all((0..seats).map(async |at| node.wait_for(&format!("seat:s{at:03}"), TTL).await.unwrap())).await;
     (node, presence, held)
 }
 
 #[tokio::test(start_paused = true)]
-async fn seats_pass_to_and_from_an_older_node_at_once() {
-    let fleet = Fleet::new(30);
-    let (old, _presence, mut held) = older(&fleet, 11).await;
-    let (_n1, n2) = tokio::join!(fleet.start("n1"), fleet.start("n2"));
-    fleet.until("the free seats are held", SWEEP, || fleet.work.nodes().len() == 19).await;
-    held.pop().unwrap().release().await.unwrap();
-    let released = r#"{"about":"released","node":"n0","seat":"s010","withdrawn":false}"#;
-    old.broadcast().send("seats", released.into()).await.unwrap();
-    fleet.shared(&[("n1", 10), ("n2", 10)], SECOND).await;
-
-    let mut listener = old.broadcast().listen("seats").await.unwrap();
-    n2.stop().await;
-    let mut heard = 0;
-    while let Ok(Some(message)) = fleet.env.within(fleet.env.now() + SECOND, listener.next()).await {
-        let message: Value = serde_json::from_slice(&message.payload).unwrap();
-        heard += usize::from(message["about"] == "released" && message["withdrawn"] == true);
-    }
-    assert_eq!(heard, 10);
-    fleet.shared(&[("n1", 15)], SECOND).await;
-}
-
-#[tokio::test(start_paused = true)]
 async fn release_whose_message_is_lost_is_found_by_ever_rarer_listings() {
     let fleet = Fleet::new(20);
-    let (_old, _presence, mut held) = older(&fleet, 11).await;
+    let (_unheard, _presence, mut held) = unheard(&fleet, 11).await;
     let n1 = fleet.start("n1").await;
     fleet.shared(&[("n1", 9)], SWEEP).await;
     n1.counted.take_records_read("seat");
@@ -68,7 +45,7 @@ async fn dead_placer_is_passed_over_before_its_presence_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn placer_with_an_older_company_is_passed_over() {
+async fn placer_with_an_unhearder_company_is_passed_over() {
     let (fleet, behind) = (Fleet::new(30), Runtime::default());
     apply(&behind, 30);
     let _nodes = tokio::join!(fleet.start_with("n1", &behind), fleet.start("n2"), fleet.start("n3"));
@@ -166,7 +143,7 @@ async fn seats_of_a_dead_node_move_while_listings_of_the_nodes_fail() {
 #[tokio::test(start_paused = true)]
 async fn node_that_drains_while_it_waits_gets_no_offer() {
     let fleet = Fleet::new(30);
-    let _old = older(&fleet, 30).await;
+    let _unheard = unheard(&fleet, 30).await;
     let (_n1, n2, _n3) = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
     fleet.env.sleep(2 * SWEEP).await;
     n2.stop().await;

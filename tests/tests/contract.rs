@@ -192,7 +192,6 @@ contract! {
         a_protocol_out_of_use_is_retired
         a_build_that_just_came_retires_nothing
         a_retirement_that_cannot_be_done_holds_nobody_back
-        older_protocol_is_the_lowest_of_several
         gate_stays_closed_though_a_stale_replica_names_a_newer_holder
     }
     opening {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::answer::Cause;
 
-/// The record's key. Release 0.1.0 reads other keys of its bucket, and lists none.
+/// The record's key.
 pub const KEY: &str = "backup";
 
 /// The newest complete backup.

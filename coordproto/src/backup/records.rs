@@ -45,7 +45,6 @@ pub fn restored(slot: &Slot, value: Bytes, floor: u64) -> Bytes {
     {
         // It names the revision of a lease, and leases are not restored.
         counter.newer.remove("issued");
-        // Release 0.1.0 reads only the counter.
         counter.epoch = counter.epoch.max(floor);
         return counter.encode();
     }

@@ -57,7 +57,7 @@ pub struct EpochRecord<'a> {
     pub newer: Map<String, Value>,
 }
 
-/// The field of a counter that holds an [`Issued`]. Release 0.1.0 writes it back unchanged.
+/// The field of a counter that holds an [`Issued`].
 const ISSUED: &str = "issued";
 
 /// The newest token that a claim in two writes took. A later claim in three writes raises the counter and keeps this.
@@ -100,7 +100,7 @@ impl Under {
 #[derive(Serialize, Deserialize)]
 pub struct TenureValue<'a> {
     tenure_value: &'a str,
-    /// A claim of release 0.2.0 inherits any `meta`, so a reader compares the owner.
+    /// A stored lease may have inherited another owner's `meta`, so a reader compares the owner.
     owner: &'a str,
 }
 

@@ -67,7 +67,7 @@ use crate::store::nats::Nats;
 use crate::store::{Bucket, Store, sweep};
 
 /// How soon a seat is first renewed. That renewal copies the fencing token into its record. Until then readers need its
-/// counter, and release 0.1.0 does not see the seat.
+/// counter.
 const SEAT_FIRST_RENEWAL_DELAY: Duration = Duration::from_secs(2);
 
 /// The answer to [`Coordination::acquire`].

@@ -46,11 +46,6 @@ const CHECK_OWNER_INTERVAL: Duration = Duration::from_secs(1);
 /// Stands in for the deadline of a wait that has no deadline.
 const ENDLESS_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
-/// On average, one release is [silent](is_release_silent) in this much time of holding.
-const SILENT_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
-/// At most one in this many releases is silent.
-const SILENT_RELEASE_SHARE: u32 = 8;
-
 /// The most requests that may wait in one process.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
@@ -281,21 +276,16 @@ impl<S: Store> WaitingRequest<'_, S> {
     }
 }
 
-/// Releases a lease that a task of this process has `held_for` some time, and hands it to the first waiter.
+/// Releases a lease that a task of this process holds, and hands it to the first waiter.
 ///
 /// It calls `free_name` before it wakes that waiter, which may be another task of this process.
 pub(super) async fn release<S: Store>(
     queues: &Queues,
     leases: &Leases<S>,
     lease: &Handle,
-    held_for: Duration,
     free_name: impl FnOnce(),
 ) -> Result<Release, Unknown> {
     let name = lease.resource().name();
-    let has_waiters = queues.known_waiters(name);
-    if has_waiters == Some(true) && is_release_silent(&queues.peers().env, held_for) {
-        return leases.release(lease).await;
-    }
     let is_own_record = |prepared: &Tenure| {
         prepared.owner == lease.owner() && prepared.token == lease.epoch() && prepared.revision == lease.revision()
     };
@@ -303,7 +293,7 @@ pub(super) async fn release<S: Store>(
     let release = match queues.offer(name, is_own_record) {
         Some((_, offer)) => leases.hand_over(lease, offer.inspect(|answer| handover = *answer)).await?,
         None => {
-            if has_waiters.is_some() {
+            if queues.listens_for(name) {
                 queues.tell(name, &Notice::Releasing(lease.epoch())).await;
             }
             leases.release(lease).await?
@@ -314,12 +304,4 @@ pub(super) async fn release<S: Store>(
         queues.tell(name, &Notice::Released(lease.epoch())).await;
     }
     Ok(release)
-}
-
-/// Whether a release leaves the lease free until the first waiter's next poll.
-///
-/// A lease that is handed over is never free, so a waiter that only polls would starve: one of release 0.4.0 or older,
-/// or one without broadcasts. Its refused claims are reads, which no holder notices.
-fn is_release_silent(env: &Env, held_for: Duration) -> bool {
-    env.jitter(SILENT_RELEASE_INTERVAL) < held_for.min(SILENT_RELEASE_INTERVAL / SILENT_RELEASE_SHARE)
 }

@@ -85,8 +85,7 @@ impl Lease {
 impl<S: Store> Leases<S> {
     /// Lets the fleet bind its seats, by raising the age of their bucket to `seat_ttl`. It never lowers the age.
     ///
-    /// Other processes notice it with their next listing, or at an expired record. Those of releases 0.1.0 and 0.2.0
-    /// stay safe, but their leases then outlive a crash by `seat_ttl`.
+    /// Other processes notice it with their next listing, or at an expired record.
     ///
     /// # Errors
     /// Less than four lease TTLs, or unknown: call it again.

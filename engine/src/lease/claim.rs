@@ -33,7 +33,6 @@ use coordproto::record::lease::LeaseRecord;
 use jiff::Timestamp;
 
 use self::admission::AwaitedWrite;
-pub use self::handover::NextToken;
 use self::protocol::{ClaimFacts, ClaimProtocol, choose_protocol};
 use super::guess::SeatGuess;
 use super::operation::Family;
@@ -170,8 +169,6 @@ pub(crate) struct ClaimOptions {
 impl ClaimOptions {
     pub(super) const OWN: ClaimOptions =
         ClaimOptions { mode: ClaimMode::Own, inherits_meta: true, may_bump_first: false, early_token: None };
-    pub(super) const DELEGATED: ClaimOptions =
-        ClaimOptions { mode: ClaimMode::Delegated, may_bump_first: true, ..ClaimOptions::OWN };
 
     /// A claim whose record shows no `meta` of an earlier holder.
     pub(crate) const fn with_own_meta(mode: ClaimMode) -> ClaimOptions {

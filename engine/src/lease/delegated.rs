@@ -12,7 +12,6 @@ use coordproto::lease::{Expiry, LeaseRequest, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 
-use super::claim::ClaimOptions;
 use super::held::{SendTime, lasts};
 use super::operation::Family;
 use super::{Claim, Lease, LeaseView, Leases, LeasesInner, ROUNDS, Refusal, contended};
@@ -85,21 +84,16 @@ impl<S: Store> Leases<S> {
 }
 
 impl<S: Store> Delegated<'_, S> {
-    /// As [`Leases::claim`], but this process does not remember the tenure. The owner must name one holder only.
+    /// Whether the leader's record names the owner of `terms`, live or not. It is a hint, from one request.
     ///
     /// # Errors
-    /// As [`Leases::claim`], or a seat or a presence.
-    pub async fn claim(&self, terms: &LeaseRequest) -> Result<Result<Grant, Occupant>, Error> {
-        self.claim_as(terms, ClaimOptions::DELEGATED).await
-    }
-
-    pub(super) async fn claim_as(
-        &self,
-        terms: &LeaseRequest,
-        options: ClaimOptions,
-    ) -> Result<Result<Grant, Occupant>, Error> {
-        check(&terms.resource)?;
-        Ok(Box::pin(self.0.claim_as(terms, options)).await?.delegated(terms))
+    /// Unknown.
+    pub(crate) async fn names_owner(&self, terms: &LeaseRequest) -> Result<bool, Unknown> {
+        let found = self.0.inner.duties.get(terms.resource.key()).await?;
+        let Some(value) = found.and_then(|version| version.value) else { return Ok(false) };
+        let record =
+            LeaseRecord::decode(&value).map_err(|cause| Unknown::settled("read", terms.resource.name(), cause))?;
+        Ok(record.owner.as_deref() == Some(&*terms.owner))
     }
 
     /// Gives the tenure at `epoch` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one is over.

@@ -65,7 +65,7 @@ use crate::env::{Env, Instant};
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
 
-pub use claim::{Claim, NextToken, Refusal};
+pub use claim::{Claim, Refusal};
 pub(crate) use claim::{ClaimMode, ClaimOptions};
 pub use coordproto::lease::LeaseRequest;
 pub(crate) use delegated::check as check_has_deadline;
@@ -75,7 +75,9 @@ pub use observe::Follower;
 pub(crate) use observe::{Interest, LeaseEvent, LeaseEvents};
 pub(crate) use operation::Family;
 pub use renew::{Release, Renew, Renewal};
-pub use successor::{Handover, Successor};
+pub use successor::Handover;
+pub(crate) use successor::Successor;
+pub use version_gate::OlderLease;
 
 /// The settings of a fleet's leases.
 #[derive(Clone, Debug)]
@@ -293,16 +295,6 @@ impl<S: Store> Leases<S> {
         let bucket = self.inner.bucket(lease.resource()).name().into();
         let last = lease.last();
         Barrier { bucket, key: lease.resource().key().clone(), revision: last.revision, sent: last.sent.at }
-    }
-
-    /// The live leases of a class that `owner` holds, certified by the leader.
-    ///
-    /// # Errors
-    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn owned(&self, class: &Class, owner: &str) -> Result<Vec<LeaseView>, Unknown> {
-        let mut views = self.list(class, &ReadConsistency::Leader).await?;
-        views.retain(|view| view.owner == owner);
-        Ok(views)
     }
 
     /// The placement hints of a class: every resource ever leased with a hint, held or not, and its node. A hint

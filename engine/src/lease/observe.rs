@@ -55,13 +55,6 @@ impl<S: Store> Delegated<'_, S> {
         Ok(self.0.counted(Family::Get, read).no_if(Option::is_none).await?)
     }
 
-    /// Calls `changed` with the broker's time: at the start, and after each new holder, value, release or deadline, but no renewal.
-    ///
-    /// A call is a hint from one replica, so read the leases after it. It returns when it may have missed a change.
-    pub async fn follow(&self, filter: &Filter, changed: impl Fn(Timestamp)) -> Unknown {
-        self.0.inner.follow(filter, false, Interest::Values, |clock, _| changed(clock)).await
-    }
-
     /// Follows the leases of one class that `filter` selects, until the result is dropped. Seats and presences are allowed.
     pub fn follower(&self, filter: Filter) -> Follower {
         self.0.follower(filter, Interest::Values)

@@ -7,7 +7,10 @@
 //! holder offers its tenure, the waiter commits over that record. This one write is both the release and the grant.
 //!
 //! Uses the commit of [`claim`](super::claim). Proof: "A handover in one write" in `docs/internals/leases.md`. Tests:
-//! `engine/node/src/http/services/leases/tests/handover.rs`.
+//! `successor/tests.rs`, `engine/node/src/http/services/leases/tests/handover.rs`.
+
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -37,7 +40,7 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(400);
 
 /// What a waiter has prepared for one lease. Drop it after a lost connection, which may hide a restore.
 #[derive(Default)]
-pub struct Successor {
+pub(crate) struct Successor {
     token: Option<EarlyToken>,
     /// The holder's record at the last refusal.
     holder_record: Option<FoundRecord>,
@@ -70,8 +73,8 @@ pub enum Handover {
 }
 
 impl Successor {
-    /// The tenure that [`Delegated::take_over`] can replace in one write.
-    pub fn tenure(&self) -> Option<Tenure> {
+    /// The tenure that [`Leases::take_over`] can replace in one write.
+    pub(crate) fn tenure(&self) -> Option<Tenure> {
         let (token, holder_record) = self.token.as_ref().zip(self.holder_record.as_ref())?;
         let record = holder_record.record.as_ref().filter(|record| !record.is_barred())?;
         let epoch = record.epoch.filter(|epoch| *epoch < token.epoch)?;
@@ -81,46 +84,6 @@ impl Successor {
 }
 
 impl<S: Store> Delegated<'_, S> {
-    /// As [`Delegated::claim`], for a caller that goes on waiting. A refusal prepares `successor`, which may bump the
-    /// counter.
-    ///
-    /// # Errors
-    /// As [`Delegated::claim`].
-    pub async fn claim_or_prepare(
-        &self,
-        terms: &LeaseRequest,
-        successor: &mut Successor,
-    ) -> Result<Result<Grant, Occupant>, Error> {
-        Ok(self.0.claim_or_prepare(terms, successor, ClaimOptions::DELEGATED).await?.delegated(terms))
-    }
-
-    /// As [`Delegated::claim_with`], with the successor's token if it has one.
-    ///
-    /// # Errors
-    /// As [`Delegated::claim`].
-    pub async fn claim_prepared(
-        &self,
-        terms: &LeaseRequest,
-        successor: &mut Successor,
-    ) -> Result<Result<Grant, Occupant>, Error> {
-        Ok(self.0.claim_prepared(terms, successor, ClaimOptions::DELEGATED).await?.delegated(terms))
-    }
-
-    /// Replaces a live tenure, so call it only after its holder has asked for the release. `None` if its record has
-    /// changed.
-    ///
-    /// # Errors
-    /// As [`Delegated::claim`]. The rollback releases the tenure.
-    pub async fn take_over(
-        &self,
-        terms: &LeaseRequest,
-        successor: &mut Successor,
-        released: &Tenure,
-    ) -> Result<Option<Grant>, Error> {
-        let lease = self.0.take_over(terms, successor, released, ClaimOptions::DELEGATED).await?;
-        Ok(lease.map(|lease| Grant::of(&lease, terms)))
-    }
-
     /// As [`Delegated::release`], for a tenure whose holder the caller has checked. `offer` asks its successor for the
     /// write.
     ///
@@ -155,7 +118,7 @@ impl<S: Store> Delegated<'_, S> {
 }
 
 impl<S: Store> Leases<S> {
-    /// See [`Delegated::claim_or_prepare`].
+    /// A claim for a caller that goes on waiting. A refusal prepares `successor`, which may bump the counter.
     pub(crate) async fn claim_or_prepare(
         &self,
         terms: &LeaseRequest,
@@ -193,7 +156,8 @@ impl<S: Store> Leases<S> {
         Ok(Claim::Refused(refusal))
     }
 
-    /// See [`Delegated::claim_prepared`].
+    /// A claim with the successor's token, if it has one. It takes one write if the lease is released, and that token is
+    /// still the newest.
     pub(crate) async fn claim_prepared(
         &self,
         terms: &LeaseRequest,
@@ -205,7 +169,8 @@ impl<S: Store> Leases<S> {
         Box::pin(self.claim_as(terms, options.with_early_token(token))).await
     }
 
-    /// See [`Delegated::take_over`].
+    /// Replaces a live tenure, so call it only after its holder has asked for the release. `None` if its record has
+    /// changed. After an error, the rollback releases the tenure.
     pub(crate) async fn take_over(
         &self,
         terms: &LeaseRequest,

@@ -22,11 +22,11 @@ use coordproto::listing::{Index, Version};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
-use super::{Leases, LeasesInner};
+use super::LeasesInner;
 use crate::env::Instant;
 use crate::shared_check::SharedCheck;
 use crate::store::listing::LIST_WITHIN;
-use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
+use crate::store::{Bucket, Expect, Put, ReadConsistency, Write};
 use crate::tasks;
 
 /// How long a check that found no older protocol also serves later claims. A handle of an older protocol waits this
@@ -107,19 +107,6 @@ impl ProtocolGate {
     }
 }
 
-impl<S: Store> Leases<S> {
-    /// The lowest older protocol among live seat and presence leases, with one such lease. It covers every lease
-    /// written before the call. A lease of release 0.1.0 is reported too, although it does not close the gate.
-    ///
-    /// # Errors
-    /// Unknown.
-    pub async fn older_protocol(&self) -> Result<Option<OlderLease>, Unknown> {
-        let with_context = |unknown: Unknown| unknown.during("ask for an older protocol", PROTOCOL_CLASS);
-        let index = self.inner.read_protocol_keys().await.map_err(with_context)?;
-        self.inner.find_lease_older_than(self.inner.gate.protocol, &index, true).await.map_err(with_context)
-    }
-}
-
 fn protocol_key(protocol: u32) -> Key {
     let name = protocol.to_string();
     Key::from_segments("protocol", &name, [PROTOCOL_CLASS, &name].into_iter()).expect("a class and a number make a key")
@@ -163,7 +150,7 @@ impl<B: Bucket> LeasesInner<B> {
         Box::pin(async {
             let index = self.read_protocol_keys().await?;
             self.retire_three_writes();
-            Ok(match self.find_lease_older_than(oldest, &index, false).await? {
+            Ok(match self.find_lease_older_than(oldest, &index).await? {
                 Some(older) => ProtocolCheck::Closed(older),
                 None if gate.protocol <= THREE_WRITES_PROTOCOL => ProtocolCheck::ThreeWrites,
                 None if recorded_protocols(&index).any(|protocol| protocol <= THREE_WRITES_PROTOCOL) => {
@@ -261,21 +248,16 @@ impl<B: Bucket> LeasesInner<B> {
         }
     }
 
-    /// Finds a live lease of a protocol below `limit`. With `needs_lowest` it is one of the lowest protocol, which may
-    /// cost a listing.
-    async fn find_lease_older_than(
-        &self,
-        limit: u32,
-        index: &Index,
-        needs_lowest: bool,
-    ) -> Result<Option<OlderLease>, Unknown> {
+    /// Finds a live lease of a protocol below `limit`.
+    async fn find_lease_older_than(&self, limit: u32, index: &Index) -> Result<Option<OlderLease>, Unknown> {
         let mut below: Vec<u32> = recorded_protocols(index).filter(|protocol| *protocol < limit).collect();
         below.sort_unstable();
-        let Some(first) = below.first() else { return Ok(None) };
+        if below.is_empty() {
+            return Ok(None);
+        }
         let known = self.gate.cached_blocker.lock().clone();
         if let Some(known) = known
             && known.protocol < limit
-            && (!needs_lowest || known.protocol == *first)
             && self.is_still_live(&known).await?
         {
             return Ok(Some(known));

@@ -102,27 +102,6 @@ async fn uncontended_waits_take_consecutive_tokens() {
     }
 }
 
-/// Release 0.4.0 waits like this.
-#[tokio::test(start_paused = true)]
-async fn waiter_that_only_polls_gets_turns_beside_a_line() {
-    let processes = Processes::new();
-    let nodes = join_all(["a", "b", "old"].map(|name| processes.open(name))).await;
-    let turns = Turns::default();
-    let poll = async {
-        while turns.holders.borrow().len() < 400 {
-            match nodes[2].acquire(LOCK, TTL).await.unwrap() {
-                Acquire::Held(lease) => Box::pin(turns.work(&processes, "old", lease)).await,
-                Acquire::Refused(_) => {}
-            }
-            processes.env.sleep(WORK / 2 + processes.env.jitter(WORK / 2)).await;
-        }
-    };
-    let line = [0, 1].map(|node| turns.repeat(&processes, &nodes[node], ["a", "b"][node], 400));
-    tokio::join!(join_all(line), Box::pin(poll));
-    let late = turns.holders.borrow()[100..].iter().filter(|holder| *holder == "old").count();
-    assert!(late >= 3, "{late} turns");
-}
-
 #[tokio::test(start_paused = true)]
 async fn waiter_without_broadcasts_polls_and_gets_the_lease() {
     let processes = Processes::new();

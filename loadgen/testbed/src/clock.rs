@@ -13,7 +13,7 @@ pub fn library() -> Option<PathBuf> {
     places.map(|place| Path::new(place).join("faketime/libfaketimeMT.so.1")).find(|path| path.is_file())
 }
 
-/// The variables of a process whose clock follows `file`. Without the library, the node does that itself, from release 0.4.0 on.
+/// The variables of a process whose clock follows `file`. Without the library, the node does that itself.
 pub fn variables(library: Option<&Path>, file: &Path) -> Vec<(&'static str, OsString)> {
     let Some(library) = library else { return vec![("TESTBED_CLOCK_FILE", file.into())] };
     let switches = ["FAKETIME_CACHE_DURATION", "DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"].map(|name| (name, "1".into()));

@@ -20,7 +20,7 @@ use crate::{Fixture, eventually, resource};
 
 const TTL: Duration = Duration::from_secs(2);
 
-async fn node<S: Store>(t: &Fixture<S>, name: &str) -> Coordination<Buckets<S>> {
+pub(super) async fn node<S: Store>(t: &Fixture<S>, name: &str) -> Coordination<Buckets<S>> {
     node_on(t, &t.store, name).await
 }
 
@@ -251,7 +251,7 @@ pub async fn lease_after_a_leap_of_the_clock_is_renewed_at_once<S: Store>(t: Fix
     assert!(t.env.now() < until, "long before the next regular renewal");
 }
 
-/// Release 0.1.0 reads a seat's fencing token from its record only.
+/// Readers then find a seat's fencing token in its record, and need not read its counter.
 pub async fn seat_gets_its_token_into_its_record_long_before_its_first_heartbeat<S: Store>(t: Fixture<S>) {
     let (prefix, replicas, lease_ttl) = (t.prefix.clone(), t.replicas, Duration::from_secs(3600));
     let options = Options { node: Some("n1".to_owned()), prefix, replicas, lease_ttl };

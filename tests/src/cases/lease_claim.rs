@@ -294,10 +294,6 @@ pub async fn a_class_lists_its_live_leases<S: Store>(t: Fixture<S>) {
     assert_eq!(names(leases.list(&class("worker"), &ReadConsistency::Leader).await.unwrap()), ["worker:a"]);
     assert_eq!(names(leases.list(&class("merge"), &ReadConsistency::Leader).await.unwrap()), ["merge:a"]);
     assert_eq!(names(leases.list(&class("sea"), &ReadConsistency::Leader).await.unwrap()), Vec::<String>::new());
-    held(&leases, &terms(&leases, "seat:c", "n2:1")).await;
-    assert_eq!(names(leases.owned(&class("seat"), "n2:1").await.unwrap()), ["seat:c"]);
-    t.lists(seats, || async { names(leases.owned(&class("seat"), "n1:1").await.unwrap()) }).await;
-    assert_eq!(leases.owned(&class("seat"), "n3:1").await.unwrap(), []);
 }
 
 /// Of 32 concurrent claims on a fresh resource one is granted, at epoch 1. All others are refused.

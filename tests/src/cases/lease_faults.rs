@@ -67,9 +67,7 @@ pub async fn a_store_that_cannot_be_asked_is_unknown_in_every_verb<S: Store>(t: 
         unknown(leases.get(&resource("worker:a")).await.unwrap_err());
         unknown(leases.list(&class("seat"), &ReadConsistency::Leader).await.unwrap_err());
         unknown(leases.list(&class("worker"), &ReadConsistency::Leader).await.unwrap_err());
-        unknown(leases.owned(&class("seat"), "n1:1").await.unwrap_err());
         unknown(leases.hints(&class("seat")).await.unwrap_err());
-        unknown(leases.older_protocol().await.unwrap_err());
         faulty.choose(|_| Fault::None);
         let answer = leases.renew(&lease).await;
         assert_eq!(answer.clone().unwrap(), Renew::Extended, "the lease was held all along");
@@ -195,8 +193,6 @@ pub async fn a_listing_from_the_past_leaves_nobody_out<S: Store>(t: Fixture<S>) 
         let listed: Vec<_> =
             listed.iter().map(|view| (view.resource.name(), view.owner.as_str(), view.epoch)).collect();
         assert_eq!(listed, [(name, "n2:1", holder.epoch())]);
-        faulty.choose(behind_once());
-        assert_eq!(leases.owned(&class(resource(name).class()), "n2:1").await.unwrap().len(), 1);
         faulty.choose(|_| Fault::None);
     }
 }

@@ -38,11 +38,10 @@ async fn every_verb_is_unknown(brokers: &Brokers, leases: &Leases<Nats>, lease: 
     let read = async {
         no(leases.get(lease.resource()).await.err(), "get");
         no(leases.get(&resource("worker:new")).await.err(), "get a duty");
-        no(leases.older_protocol().await.err(), "older protocol");
     };
     let list = async {
         no(leases.list(&class("seat"), &ReadConsistency::Leader).await.err(), "list");
-        no(leases.owned(&class("worker"), "n1:1").await.err(), "owned");
+        no(leases.list(&class("worker"), &ReadConsistency::Leader).await.err(), "list duties");
         no(leases.hints(&class("seat")).await.err(), "hints");
     };
     let release = async { no(leases.release(lease).await.err(), "release") };

@@ -38,16 +38,6 @@ pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats
     let spec = BucketSpec::of(&LEASES, "costs", Duration::from_secs(45), 3);
     let bucket = store.open(&spec).await.expect("the bucket opens");
     reads(counted, &leases, &bucket).await.expect("nothing is failing");
-    Box::pin(handover(counted, &leases)).await.expect("nothing is failing");
-}
-
-async fn handover(counted: &mut Counted, leases: &Leases<Nats>) -> Result<(), engine::Error> {
-    let (first, next) = (held(leases, &terms(leases, "lock:a", "n1:1")).await, terms(leases, "lock:a", "n2:1"));
-    let clients = leases.delegated();
-    let token = counted.of("issue the next waiter's token", clients.next_token(&next)).await?;
-    assert_eq!(leases.release(&first).await, Ok(Release::Released));
-    assert!(counted.of("claim with that token", clients.claim_with(&next, token)).await?.is_ok());
-    Ok(())
 }
 
 const KINDS: [(&str, &str); 3] = [("seat", "seat:a"), ("presence", "node:a"), ("duty", "worker:a")];
@@ -169,6 +159,5 @@ async fn reads(counted: &mut Counted, leases: &Leases<Nats>, bucket: &NatsBucket
     assert!(barrier.revision > 0);
     let hints = async || leases.hints(&class("seat")).await;
     assert_eq!(counted.least("the hints of 100 seats", hints).await?.len(), 100);
-    assert_eq!(counted.least("ask for an older protocol", async || leases.older_protocol().await).await?, None);
     Ok(())
 }

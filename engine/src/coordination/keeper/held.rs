@@ -2,8 +2,6 @@
 //!
 //! Uses the keeper and [`waiters`]. Tests: `tests/src/cases/coordination.rs`, `engine/tests/engine/waiters.rs`.
 
-use std::time::Duration;
-
 use coordproto::answer::{Error, Unknown};
 use coordproto::lease::ends_by_age;
 use coordproto::record::lease::TenureValue;
@@ -169,9 +167,8 @@ impl<S: Store> KeeperShared<S> {
     ) -> Result<Release, Unknown> {
         let release = match self.queues.as_ref().filter(|_| !ends_by_age(handle.resource().class())) {
             Some(queues) => {
-                let tenure = reserved.as_ref().map_or(Duration::ZERO, |reserved| self.env.now().since(reserved.since));
                 let free_name = || drop(reserved.take());
-                Box::pin(waiters::release(queues, &self.leases, handle, tenure, free_name)).await?
+                Box::pin(waiters::release(queues, &self.leases, handle, free_name)).await?
             }
             None => self.leases.release(handle).await?,
         };

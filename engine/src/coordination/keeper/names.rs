@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::KeeperShared;
 use crate::coordination::waiters::Listening;
-use crate::env::Instant;
 use crate::lease::Lease as Handle;
 use crate::store::Store;
 
@@ -53,7 +52,6 @@ pub(in crate::coordination) struct ReservedName<S: Store> {
     shared: Arc<KeeperShared<S>>,
     name: Box<str>,
     id: u64,
-    pub(super) since: Instant,
     /// Keeps the lease's line of waiters open until the release.
     pub(in crate::coordination) listening: Option<Listening>,
 }
@@ -61,7 +59,7 @@ pub(in crate::coordination) struct ReservedName<S: Store> {
 impl<S: Store> ReservedName<S> {
     pub(super) fn new(shared: &Arc<KeeperShared<S>>, name: &str) -> Option<ReservedName<S>> {
         let id = shared.table.lock().names.reserve(name)?;
-        Some(ReservedName { shared: shared.clone(), name: name.into(), id, since: shared.env.now(), listening: None })
+        Some(ReservedName { shared: shared.clone(), name: name.into(), id, listening: None })
     }
 }
 

@@ -136,9 +136,9 @@ impl Queues {
         &self.peers
     }
 
-    /// Whether a request is known to wait on any node. `None` if this process does not listen for the lease.
-    pub(super) fn known_waiters(&self, name: &str) -> Option<bool> {
-        self.by_name.lock().get(name).map(|(queue, _)| queue.line.lock().has_waiters())
+    /// Whether this process listens for the waiters of a lease.
+    pub(super) fn listens_for(&self, name: &str) -> bool {
+        self.by_name.lock().contains_key(name)
     }
 
     /// Whether a request is known to wait on any node. The node listens for such requests from now on.

@@ -1,7 +1,6 @@
 //! The handover that the first waiter writes.
 
 use coordproto::backup::floor::LIFT_GRACE;
-use engine::lease::Successor;
 
 use super::*;
 
@@ -126,24 +125,6 @@ async fn token_from_before_a_restore_is_not_handed_over() {
         assert_eq!(f.release(0, 1, ANN).await, Ok(1));
     };
     assert!(tokens(with_waiter(&f, 1, release).await).unwrap() > FLOOR);
-}
-
-#[tokio::test(start_paused = true)]
-async fn waiter_that_has_not_polled_confirms_its_token_before_the_write() {
-    for is_restored in [false, true] {
-        let f = held().await;
-        let (store, mut successor) = (f.join("waits").await, Successor::default());
-        let request = LeaseRequest::new(f.name.0.clone(), "bob", TTL);
-        store.delegated().claim_or_prepare(&request, &mut successor).await.unwrap().unwrap_err();
-        let tenure = successor.tenure().unwrap();
-        if is_restored {
-            lift(&f).await;
-        }
-        f.env.sleep(LIFT_GRACE).await;
-        let grant = store.delegated().take_over(&request, &mut successor, &tenure).await.unwrap();
-        let expected = if is_restored { (None, vec![1]) } else { (Some(2), vec![2]) };
-        assert_eq!((grant.map(|grant| grant.epoch), f.listed().await), expected);
-    }
 }
 
 #[tokio::test(start_paused = true)]

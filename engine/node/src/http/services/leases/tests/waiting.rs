@@ -72,25 +72,6 @@ async fn handover_from_a_node_that_does_not_listen_takes_four_round_trips_with_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn early_token_is_not_granted_beside_a_holder_or_after_a_later_tenure() {
-    for counter in [Fault::None, Fault::Stale] {
-        let f = Fleet::new().await;
-        let Plane::Test(store) = &f.nodes[1].plane else { unreachable!() };
-        let request = Terms { holder: "job", secret: BOB, ttl: TTL, value: None }.request(&f.name).unwrap();
-        let leases = store.delegated();
-        let early = leases.next_token(&request).await.unwrap();
-        assert_eq!((f.acquire(0, ANN).await, f.release(0, 2, ANN).await), (Ok(2), Ok(2)));
-        let mut fault = Some(counter);
-        f.store.choose(move |call| fault.take_if(|_| call.bucket.ends_with("epochs")).unwrap_or(Fault::None));
-        assert_eq!(leases.claim_with(&request, early).await.unwrap().unwrap().epoch, 3);
-
-        assert_eq!((f.release(0, 3, BOB).await, f.acquire(0, ANN).await), (Ok(3), Ok(4)));
-        let early = leases.next_token(&request).await.unwrap();
-        assert_eq!(leases.claim_with(&request, early).await.unwrap().unwrap_err().epoch, Some(4));
-    }
-}
-
-#[tokio::test(start_paused = true)]
 async fn dead_node_delays_a_waiter_for_a_second_and_no_other_acquire() {
     let f = Fleet::new().await;
     assert_eq!(tokens(f.wait(0, ANN, WAIT_MAX).await), Ok(1));

@@ -19,8 +19,12 @@ fn is_ann(owner: &str, _ttl: Duration) -> bool {
 }
 
 /// Claims for a client that does not wait.
-async fn acquire<S: Store>(node: &Coordination<S>, terms: &LeaseRequest) -> Result<Result<Grant, Occupant>, Error> {
-    match node.queued().acquire(terms, node.env().now(), WaitLimits::new(1, 1), &|| false).await {
+async fn acquire<S: Store>(
+    t: &Fixture<impl Store>,
+    node: &Coordination<S>,
+    terms: &LeaseRequest,
+) -> Result<Result<Grant, Occupant>, Error> {
+    match node.queued().acquire(terms, t.env.now(), WaitLimits::new(1, 1), &|| false).await {
         Ok(answer) => Ok(answer),
         Err(WaitError::Store(error)) => Err(error),
         Err(other) => panic!("it does not wait: {other:?}"),
@@ -37,7 +41,7 @@ pub async fn any_process_continues_a_tenure<S: Store>(t: Fixture<S>) {
     let (store, name) = (Counting::new(t.store.clone()), resource("lock:a"));
     let (first, second) = (node(&t, "n1").await, t.leases_on(&store, t.config()).await);
     let (terms, ann) = (LeaseRequest::new(name.clone(), "ann", LONG), Err(Some("ann".to_owned())));
-    assert_eq!(told(acquire(&first, &terms).await), Ok(1));
+    assert_eq!(told(acquire(&t, &first, &terms).await), Ok(1));
     let before = first.delegated().list(&class("lock")).await.unwrap().remove(0);
     second.names(&class("node")).await.unwrap();
     store.take();
@@ -47,12 +51,12 @@ pub async fn any_process_continues_a_tenure<S: Store>(t: Fixture<S>) {
 
     assert_eq!(told(second.delegated().renew(&name, 2, is_ann).await), ann);
     assert_eq!(told(second.delegated().release(&name, 1, |_, _| false).await), ann);
-    assert_eq!(told(acquire(&node(&t, "n2").await, &LeaseRequest::new(name.clone(), "bob", LONG)).await), ann);
+    assert_eq!(told(acquire(&t, &node(&t, "n2").await, &LeaseRequest::new(name.clone(), "bob", LONG)).await), ann);
     assert_eq!(told(second.delegated().release(&name, 1, is_ann).await), Ok(1));
     assert_eq!(told(first.delegated().renew(&name, 1, is_ann).await), Err(None));
     assert_eq!(told(first.delegated().renew(&resource("lock:b"), 1, is_ann).await), Err(None));
     let seat = LeaseRequest::new(resource("seat:a"), "ann", first.lease_ttl());
-    assert!(matches!(acquire(&first, &seat).await, Err(Error::BadArgument(_))));
+    assert!(matches!(acquire(&t, &first, &seat).await, Err(Error::BadArgument(_))));
 }
 
 /// The broker's clock ends the tenure, although its record is still there.
@@ -61,7 +65,7 @@ pub async fn expired_tenure_is_not_renewed<S: Store>(t: Fixture<S>) {
     let node = node(&t, "n1").await;
     let terms = LeaseRequest::new(name.clone(), "ann", Duration::from_secs(1));
     let token = eventually(&t.env, "a claim ends within its TTL", || async {
-        acquire(&node, &terms).await.ok().map(|claim| claim.expect("it is free").epoch)
+        acquire(&t, &node, &terms).await.ok().map(|claim| claim.expect("it is free").epoch)
     });
     let token = token.await;
     eventually(&t.env, "the lease expires", || async { leases.get(&name).await.unwrap().is_none().then_some(()) })

@@ -16,7 +16,6 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use coordproto::company::Company;
-use coordproto::placement::Node as About;
 use coordproto::posture::{Decision, Posture};
 use coordproto::record::seat_pause::SeatPause;
 use engine::Coordination;
@@ -104,10 +103,9 @@ fn start<S: Store>(env: &Env, fleet: &Coordination<S>, runtime: &Runtime, work: 
             }
         })
     };
-    let about = json!({"roles": ["seats"], "labels": {}});
+    let fixed = coordproto::presence::Presence::read(Some(&json!({"roles": ["seats"], "labels": {}})));
     let (handle, posture) = (Handle::default(), watch::Sender::new(decision(Posture::Serve)));
-    let options =
-        Options { about: About::read(Some(&about)), worker: Arc::new(worker), turn_within: Duration::from_secs(20) };
+    let options = Options { about: fixed.placement(), worker: Arc::new(worker), turn_within: Duration::from_secs(20) };
     let deps = Dependencies {
         env: env.clone(),
         runtime: runtime.clone(),
@@ -115,7 +113,6 @@ fn start<S: Store>(env: &Env, fleet: &Coordination<S>, runtime: &Runtime, work: 
         beat: Beat::new(env.clone()),
     };
     let (leave, left) = oneshot::channel();
-    let fixed = coordproto::presence::Presence::read(Some(&about));
     let sources = PresenceSources { fixed, status: Some(handle.status()), ..PresenceSources::default() };
     let presence = stay_present(env.clone(), fleet.clone(), sources, watch::Sender::new(false), left);
     let host = Host::new(fleet.clone(), deps, options, handle.clone());

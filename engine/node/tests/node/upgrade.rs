@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use kit::{Fleet, Node, ROUTED, text};
 use rustix::process::Signal;
-use serde_json::{Value, json};
+use serde_json::json;
 
 fn released() -> PathBuf {
     std::env::var_os("TESTBED_RELEASED").expect("run `.ci/long upgrade`").into()

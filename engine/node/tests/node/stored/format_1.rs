@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::api::requests::Storage;
 use coordproto::record::budget::Scope;
 use coordproto::record::channel::Channel;
 use coordproto::record::config::{Origin, Proposal};
@@ -23,9 +22,6 @@ use coordproto::record::secret::{Sealed, Secret};
 use coordproto::record::status::{ApplyStatus, StatusRecord};
 use coordproto::tally::Usage;
 use coordproto::window::{Windows, Zone};
-use engine::env::Env;
-use engine::jetstream::{Jetstream, Options};
-use engine::lease::{Config, Leases};
 use engine::slots::budgets::Caps;
 use engine::slots::config::{Activation, Payload};
 use engine::slots::deliveries::Delivery;
@@ -34,7 +30,6 @@ use engine::slots::follows::Following;
 use engine::slots::objects::BootRefused;
 use engine::slots::rate::Permit;
 use engine::slots::table::{Change, Create};
-use engine::store::nats::Nats;
 use engine::{Acquire, Coordination, Refusal};
 use serde_json::json;
 
@@ -66,7 +61,6 @@ pub(crate) fn spent(usage: &Usage) -> [u64; 3] {
     [usage.day.spent, usage.week.spent, usage.month.spent]
 }
 
-/// A process of a later protocol finds the stored leases through the protocol key.
 async fn leases(sample: &Sample, fleet: &Coordination) {
     assert_eq!(fleet.lease_ttl(), HOUR, "the stored age is in force");
     for (bucket, name, token, preferred, meta) in [

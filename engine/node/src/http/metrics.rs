@@ -16,14 +16,14 @@ use crate::observe::metrics::{Page, node};
 /// Renders the metrics.
 pub type Render = Box<dyn Fn() -> String + Send + Sync>;
 
-/// Collects the metrics of this process from now on, and renders them. `None` when another program's recorder is installed.
+/// Counts the events of this process from now on. Returns the renderer for [`Api::new`].
 ///
 /// `/metrics` adds the gauges that an [`Api`] reads at each scrape.
 pub fn install() -> Option<Render> {
-    let handle = crate::observe::metrics::install()?;
+    let handle = crate::observe::metrics::install();
     Some(Box::new(move || {
-        handle.run_upkeep();
-        handle.render().split_inclusive('\n').filter(|line| !line.ends_with(" NaN\n")).collect()
+        node::LOG_LINES_DROPPED.raise_to(crate::observe::log::dropped());
+        handle.render()
     }))
 }
 
@@ -31,7 +31,7 @@ impl Api {
     /// The text of `/metrics`, from the node's memory. `None` without a recorder.
     pub(super) fn scrape(&self) -> Option<String> {
         let mut page = Page::default();
-        page.recorded(&self.0.metrics.as_ref()?());
+        page.append(&self.0.metrics.as_ref()?());
         self.show_process(&mut page);
         self.show_seats(&mut page);
         self.sources().read(&mut page);
@@ -45,7 +45,6 @@ impl Api {
         page.set(&node::STARTING, &[], is_starting.into());
         page.set(&node::READY, &[], self.probe().not_ready().is_none().into());
         page.set(&node::DRAINING, &[], self.is_draining().into());
-        page.set(&node::LOG_LINES_DROPPED, &[], crate::observe::log::dropped() as f64);
         let faults = self.faults().all();
         for kind in Kind::ALL {
             page.set(&node::FAULTS, &[kind.name()], faults.iter().filter(|fault| fault.kind == *kind).count() as f64);

@@ -22,8 +22,6 @@ pub(crate) struct Metric {
     help: &'static str,
     kind: Kind,
     labels: &'static [Label],
-    /// Which combinations of the labels' values exist.
-    exists: fn(&[&str]) -> bool,
     /// When the page has no sample.
     #[cfg_attr(not(test), allow(dead_code, reason = "a test writes it into the reference"))]
     absent: Option<&'static str>,
@@ -53,19 +51,9 @@ impl Label {
     }
 }
 
-impl Kind {
-    fn name(self) -> &'static str {
-        match self {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram(_) => "histogram",
-        }
-    }
-}
-
 impl Metric {
     pub(crate) const fn counter(name: &'static str, help: &'static str) -> Metric {
-        Metric { name, help, kind: Kind::Counter, labels: &[], exists: |_| true, absent: None, note: None }
+        Metric { name, help, kind: Kind::Counter, labels: &[], absent: None, note: None }
     }
 
     pub(crate) const fn gauge(name: &'static str, help: &'static str) -> Metric {
@@ -78,11 +66,6 @@ impl Metric {
 
     pub(crate) const fn labels(self, labels: &'static [Label]) -> Metric {
         Metric { labels, ..self }
-    }
-
-    /// Limits the series to some combinations of the labels' values.
-    pub(crate) const fn only(self, exists: fn(&[&str]) -> bool) -> Metric {
-        Metric { exists, ..self }
     }
 
     /// Says when a gauge has no sample. The text completes "The sample is absent".
@@ -104,12 +87,6 @@ impl Metric {
             };
             series = series.iter().flat_map(longer).collect();
         }
-        series.retain(|values| (self.exists)(values));
         series
     }
-}
-
-/// Every row, in the order of the page.
-fn all() -> impl Iterator<Item = &'static Metric> {
-    [node::ALL, fleet::ALL, store::ALL].into_iter().flatten().copied()
 }

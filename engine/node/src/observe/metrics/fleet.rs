@@ -125,6 +125,7 @@ pub(crate) const BUCKET_FILL: Metric = Metric::gauge(
 .labels(BUCKET)
 .absent(OF_BUCKETS);
 
+#[cfg(test)]
 pub(super) const ALL: &[&Metric] = &[
     &NODES,
     &NODES_IN_POSTURE,

@@ -1,6 +1,7 @@
 //! The table, the page and the recorder.
 
 mod reference;
+mod store;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -10,15 +11,22 @@ use coordproto::posture::{Posture, Timing};
 
 use super::*;
 
+fn all() -> impl Iterator<Item = &'static Metric> {
+    [node::ALL, fleet::ALL, store::ALL].into_iter().flatten().copied()
+}
+
 fn samples(page: Page, name: &str) -> Vec<String> {
     page.render().lines().filter(|line| line.starts_with(name)).map(str::to_owned).collect()
 }
 
 /// Records with a recorder of its own, and returns the page.
 fn recorded(record: impl FnOnce()) -> Page {
-    let (recorder, mut page) = (recorder::builder().unwrap().build_recorder(), Page::default());
-    ::metrics::with_local_recorder(&recorder, record);
-    page.recorded(&recorder.handle().render());
+    let (recorder, mut page) = (recorder::builder().build_recorder(), Page::default());
+    ::metrics::with_local_recorder(&recorder, || {
+        recorder::register();
+        record();
+    });
+    page.append(&recorder.handle().render());
     page
 }
 
@@ -36,10 +44,10 @@ fn rows_follow_the_conventions_of_prometheus() {
 
 #[test]
 fn counter_begins_at_0_in_each_series() {
-    let zeros = ["crewlet_config_applies_total{result=\"error\"} 0", "crewlet_config_applies_total{result=\"ok\"} 0"];
-    assert_eq!(samples(Page::default(), "crewlet_config_applies"), zeros);
-    let page = recorded(|| node::APPLIES.add(&["ok"], 2));
-    assert_eq!(samples(page, "crewlet_config_applies"), [zeros[0], "crewlet_config_applies_total{result=\"ok\"} 2"]);
+    let applies = |page| BTreeSet::from_iter(samples(page, "crewlet_config_applies"));
+    let sample = |result: &str, count: u8| format!("crewlet_config_applies_total{{result=\"{result}\"}} {count}");
+    assert_eq!(applies(recorded(|| ())), [sample("error", 0), sample("ok", 0)].into());
+    assert_eq!(applies(recorded(|| node::APPLIES.add(&["ok"], 2))), [sample("error", 0), sample("ok", 2)].into());
 }
 
 #[test]
@@ -47,7 +55,7 @@ fn histogram_has_the_same_series_before_and_after_its_first_value() {
     let series = |page| -> Vec<String> {
         samples(page, "crewlet_turn_seconds").iter().map(|line| line.split(' ').next().unwrap().to_owned()).collect()
     };
-    let before = series(Page::default());
+    let before = series(recorded(|| ()));
     assert_eq!(before, series(recorded(|| node::TURN_SECONDS.observe(2.0))));
     for bound in ["0.1", "0.165", "60", "3600", "+Inf"] {
         assert!(before.contains(&format!("crewlet_turn_seconds_bucket{{le=\"{bound}\"}}")), "{bound}");
@@ -84,8 +92,7 @@ fn quantile_is_off_by_less_than_a_tenth() {
 fn gauge_is_absent_when_it_is_unknown_or_its_source_has_ended() {
     let (sources, held) = (Sources::default(), "crewlet_seats_held");
     let scrape = || {
-        // The recorder's value is from some earlier time.
-        let mut page = recorded(|| node::SEATS_HELD.record(&[], Some(7.0)));
+        let mut page = recorded(|| ());
         sources.read(&mut page);
         page
     };
@@ -98,12 +105,14 @@ fn gauge_is_absent_when_it_is_unknown_or_its_source_has_ended() {
 }
 
 #[test]
-fn page_escapes_labels_and_keeps_the_metrics_of_another_program() {
-    let mut page = recorded(|| ::metrics::histogram!("other_seconds").record(1.0));
-    page.set(&node::BUILD_INFO, &["a\"\\\nb", "1"], f64::INFINITY);
+fn page_has_the_help_and_type_of_a_gauge_and_no_empty_line() {
+    let mut page = recorded(|| ());
+    page.set(&node::BUILD_INFO, &["n1", "1"], 1.0);
     let text = page.render();
-    assert!(text.contains("\ncrewlet_build_info{node=\"a\\\"\\\\\\nb\",version=\"1\"} +Inf\n"), "{text}");
-    assert!(text.contains("\n# TYPE other_seconds histogram\nother_seconds_bucket{le=\"0.00004\"} 0\n"), "{text}");
+    let lines: Vec<_> = text.lines().take(3).collect();
+    let help = format!("# HELP crewlet_build_info {}", node::BUILD_INFO.help);
+    assert_eq!(lines, [&*help, "# TYPE crewlet_build_info gauge", r#"crewlet_build_info{node="n1",version="1"} 1"#]);
+    assert!(!text.contains("\n\n"), "{text}");
 }
 
 #[test]
@@ -117,12 +126,10 @@ fn posture_and_target_are_absent_without_the_pointer() {
         }
         node::of_decision(&decision, is_connected, |metric, labels, value| page.set_known(metric, labels, value));
         let text = page.render();
-        let is_shown = |line: &&str| {
-            let gauges = ["crewlet_config_epoch", "crewlet_config_target_epoch", "crewlet_config_apply_failed"];
-            gauges.iter().any(|name| line.starts_with(name))
-                || line.starts_with("crewlet_posture") && line.ends_with('1')
-        };
-        let shown = text.lines().filter(is_shown).collect::<Vec<_>>().join(", ");
+        let names =
+            ["crewlet_posture", "crewlet_config_epoch", "crewlet_config_target_epoch", "crewlet_config_apply_failed"];
+        let lines = names.iter().flat_map(|name| text.lines().filter(move |line| line.starts_with(name)));
+        let shown = lines.filter(|line| !line.ends_with("} 0")).collect::<Vec<_>>().join(", ");
         shown.replace("crewlet_config_", "").replace("crewlet_posture{posture=\"", "").replace("\"} 1", "")
     };
     assert_eq!(after(vec![], true), "epoch 0");
@@ -149,7 +156,7 @@ fn histogram_without_a_scrape_does_not_grow() {
         assert!(output.status.success() && text.contains("1 passed"), "{text}");
         return;
     }
-    let handle = install().unwrap();
+    let handle = install();
     let kilobytes_after = |values: usize| {
         (0..values).for_each(|_| node::TURN_SECONDS.observe(0.05));
         let status = std::fs::read_to_string("/proc/self/status").unwrap();

@@ -1,6 +1,7 @@
 //! Writes `docs/reference/metrics.md` from the table.
 
-use crate::observe::metrics::{Kind, Label, Metric, fleet, node, store};
+use super::{all, store};
+use crate::observe::metrics::{Kind, Label, Metric, fleet, node};
 
 const UPDATE: &str = "UPDATE=1 cargo test --workspace --lib metrics::tests::reference";
 
@@ -43,7 +44,12 @@ fn row(metric: &Metric) -> String {
     }
     meaning.extend(metric.absent.map(|when| format!("The sample is absent {}.", when.trim_end_matches('.'))));
     meaning.extend(metric.note.map(str::to_owned));
-    format!("| `{}` | {} | {} | {} |\n", metric.name, metric.kind.name(), labels.join("; "), meaning.join(" "))
+    let kind = match metric.kind {
+        Kind::Counter => "counter",
+        Kind::Gauge => "gauge",
+        Kind::Histogram(_) => "histogram",
+    };
+    format!("| `{}` | {kind} | {} | {} |\n", metric.name, labels.join("; "), meaning.join(" "))
 }
 
 #[test]
@@ -54,7 +60,7 @@ fn page_is_written_from_the_table() {
             &format!("\n## {title}\n\n{lead}\n\n| metric | type | labels | meaning |\n| --- | --- | --- | --- |\n");
         written.extend(rows.iter().map(|metric| row(metric)));
     }
-    assert_eq!(SECTIONS.iter().map(|(.., rows)| rows.len()).sum::<usize>(), crate::observe::metrics::all().count());
+    assert_eq!(SECTIONS.iter().map(|(.., rows)| rows.len()).sum::<usize>(), all().count());
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/metrics.md");
     if std::env::var_os("UPDATE").is_some() {
         std::fs::write(path, &written).unwrap();

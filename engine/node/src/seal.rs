@@ -15,7 +15,6 @@ mod stopped;
 mod wraps;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -46,16 +45,15 @@ type Material = Zeroizing<[u8; KEY]>;
 #[derive(Clone, Default)]
 pub struct Keyring(Arc<Shared>);
 
-/// The locks would take `UnwindSafe` from the keyring. No change of the state can panic halfway.
 #[derive(Default)]
 struct Shared {
     listed: Listed,
     source: Source,
-    state: AssertUnwindSafe<RwLock<State>>,
+    state: RwLock<State>,
     /// Wakes the keeper.
-    look: AssertUnwindSafe<Notify>,
+    look: Notify,
     /// Signals each learnt key.
-    learnt: AssertUnwindSafe<watch::Sender<()>>,
+    learnt: watch::Sender<()>,
 }
 
 #[derive(Default)]
@@ -74,13 +72,13 @@ struct State {
 }
 
 /// What the fleet's record of keys means for this node's writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 enum Mode {
-    /// There is no record. As in release 0.1.0, only a listed key seals, and only documents and secrets.
+    /// There is no record yet. Only a listed key seals, and only documents and secrets.
     #[default]
-    Old,
+    NoRecord,
     /// This key seals everything.
-    Seals(&'static str),
+    Seals(String),
     /// The node has no key that the fleet uses. It stores nothing in plain text.
     Blocked,
 }
@@ -172,17 +170,27 @@ impl Keyring {
     }
 
     /// The id of the key that seals. `None` without keys, or without one that the fleet uses.
-    pub fn active(&self) -> Option<&str> {
-        match self.0.state.read().mode {
-            Mode::Seals(id) => Some(id),
-            Mode::Old => self.0.listed.active(),
+    pub fn active_id(&self) -> Option<String> {
+        match &self.0.state.read().mode {
+            Mode::Seals(id) => Some(id.clone()),
+            Mode::NoRecord => self.0.listed.active(),
             Mode::Blocked => None,
         }
     }
 
-    /// The key that seals once every live node has it.
+    /// The id of the key that seals once every live node has it.
+    pub(crate) fn wanted_id(&self) -> Option<String> {
+        self.0.listed.active().or_else(|| self.active_id())
+    }
+
+    /// As [`Keyring::active_id`], borrowed.
+    pub fn active(&self) -> Option<&str> {
+        self.active_id().map(listed::lasting)
+    }
+
+    /// As [`Keyring::wanted_id`], borrowed.
     pub(crate) fn wanted(&self) -> Option<&str> {
-        self.0.listed.active().or_else(|| self.active())
+        self.wanted_id().map(listed::lasting)
     }
 
     /// Seals text for one purpose, for example `config` or `secret:JIRA_TOKEN`. Only [`Keyring::open`] with the same purpose
@@ -195,9 +203,9 @@ impl Keyring {
         let shorter = shorter.filter(|shorter| shorter.len() < plain.len());
         let format = if shorter.is_some() { COMPRESSED } else { 0 };
         let payload = shorter.as_ref().map_or(plain, |shorter| &shorter[..]);
-        match self.active().and_then(|id| Some((id, self.material(id)?))) {
-            Some((id, material)) => envelope::seal((id, &material), format, purpose, payload),
-            None if self.0.state.read().mode != Mode::Old => Err(SealError::NoKey),
+        match self.active_id().and_then(|id| Some((self.material(&id)?, id))) {
+            Some((material, id)) => envelope::seal((&id, &material), format, purpose, payload),
+            None if self.0.state.read().mode != Mode::NoRecord => Err(SealError::NoKey),
             None if format == 0 && plain.first() != Some(&ENVELOPE) => Ok(Bytes::copy_from_slice(plain)),
             None => Ok([&[ENVELOPE, format], payload].concat().into()),
         }
@@ -214,7 +222,7 @@ impl Keyring {
     /// # Errors
     /// As [`Keyring::open`] and [`Keyring::seal`].
     pub fn reseal(&self, purpose: &str, sealed: &[u8]) -> Result<Option<Bytes>, SealError> {
-        if sealed_with(sealed) == self.active() {
+        if sealed_with(sealed) == self.active_id().as_deref() {
             return Ok(None);
         }
         self.seal(purpose, &self.open(purpose, sealed)?).map(Some)
@@ -319,10 +327,10 @@ mod tests {
         for plain in [&b""[..], b"{}", b"\0", &b"{\"name\": \"acme\"}".repeat(1000)] {
             for keys in [&old, &new] {
                 let sealed = keys.seal("config", plain).unwrap();
-                assert_eq!(sealed_with(&sealed), keys.active());
+                assert_eq!(sealed_with(&sealed), keys.active_id().as_deref());
                 assert_eq!(*new.open("config", &sealed).unwrap(), plain);
                 let elsewhere = new.open("secret:A", &sealed).unwrap_err();
-                assert_eq!(elsewhere, SealError::NotAuthentic { id: keys.active().unwrap().to_owned() });
+                assert_eq!(elsewhere, SealError::NotAuthentic { id: keys.active_id().unwrap() });
                 assert!(plain.len() < 5 || !sealed.windows(4).any(|part| part == b"acme"));
             }
         }

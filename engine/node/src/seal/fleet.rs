@@ -23,15 +23,15 @@ const WAITS: &str = "waits";
 
 impl Sealer for Keyring {
     fn seal(&self, purpose: &str, plain: &[u8]) -> Result<Option<Bytes>, Cause> {
-        let mode = self.0.state.read().mode;
+        let mode = self.0.state.read().mode.clone();
         let id = match mode {
-            Mode::Old => return Ok(None),
+            Mode::NoRecord => return Ok(None),
             Mode::Seals(id) => id,
             Mode::Blocked => return Err(Cause::undecodable(SealError::NoKey)),
         };
-        let material = self.material(id).ok_or_else(|| Cause::undecodable(self.lacks(id)))?;
+        let material = self.material(&id).ok_or_else(|| Cause::undecodable(self.lacks(&id)))?;
         // No compression: the limits of an inbox and of a turn count stored bytes.
-        envelope::seal((id, &material), 0, purpose, plain).map(Some).map_err(Cause::undecodable)
+        envelope::seal((&id, &material), 0, purpose, plain).map(Some).map_err(Cause::undecodable)
     }
 
     fn open(&self, purpose: &str, sealed: &[u8]) -> Result<Bytes, Cause> {

@@ -66,7 +66,7 @@ pub(super) enum Next {
 /// The service. Its handle is the [`Keyring`].
 pub(crate) struct Keeper {
     with: Options,
-    /// Since when every look has found that all live nodes read sealed records.
+    /// Since when every look has found that all live nodes have this node's key.
     agreed_since: Option<Instant>,
     /// The record at the last look.
     seen: Option<FleetKeys>,
@@ -180,9 +180,9 @@ impl Keeper {
             self.note(&record, known.as_ref() != Some(&record) || self.seen.is_some()).await;
         }
         let missed = std::mem::take(&mut keyring.0.state.write().missed);
-        self.name_faults(&record, keyring.missing(&record, missed), &others);
-        let is_own_choice = keyring.preferred().is_none_or(|id| keyring.active() == Some(&id));
-        Ok(if is_own_choice && keyring.active().is_some() { Next::AtRest } else { Next::Later })
+        self.name_faults(&record, keyring.missing(&record, missed));
+        let is_own_choice = keyring.preferred().is_none_or(|id| keyring.active_id() == Some(id));
+        Ok(if is_own_choice && keyring.active_id().is_some() { Next::AtRest } else { Next::Later })
     }
 
     /// Whether the record is absent because the cluster has lost records. A new key would then replace the real ones.
@@ -221,8 +221,8 @@ impl Keeper {
         }
         let keyring = &self.with.keyring;
         let missed = std::mem::take(&mut keyring.0.state.write().missed);
-        self.name_faults(record, keyring.missing(record, missed), &Others::new());
-        if keyring.active().is_some() { Next::AtRest } else { Next::Later }
+        self.name_faults(record, keyring.missing(record, missed));
+        if keyring.active_id().is_some() { Next::AtRest } else { Next::Later }
     }
 
     async fn others(&self) -> Result<Others, Error> {
@@ -244,20 +244,16 @@ impl Keeper {
         let keyring = self.with.keyring.clone();
         let source = &keyring.0.source;
         let is_listed = keyring.0.listed.active().is_some();
-        if source.keeps_old_format {
-            self.tell("secrets.keep_old_format is set".to_owned());
-            return Ok(Some(Next::AtRest));
-        }
         if !is_listed && source.shape == Shape::External {
             let why =
                 "nodes of an external NATS share no secret. Add the key of `crewlet secrets keygen` to every node file";
             self.tell(why.to_owned());
             return Ok(Some(Next::AtRest));
         }
-        let behind = others.iter().filter(|(_, node)| !node.reads_sealed() || !shares_key(&keyring, node));
-        let behind: Vec<&str> = behind.map(|(id, _)| id.as_str()).collect();
-        if !behind.is_empty() {
-            self.tell(format!("these nodes read the old format only, or lack this node's key: {}", behind.join(", ")));
+        let lacking = others.iter().filter(|(_, node)| !shares_key(&keyring, node));
+        let lacking: Vec<&str> = lacking.map(|(id, _)| id.as_str()).collect();
+        if !lacking.is_empty() {
+            self.tell(format!("these nodes lack this node's key: {}", lacking.join(", ")));
             return Ok(Some(Next::Later));
         }
         let (is_new, sealed) = self.keys_in_use().await?;
@@ -269,7 +265,7 @@ impl Keeper {
         if is_new || (!self.with.members.is_empty() && self.with.members.iter().all(is_here)) {
             return Ok(None);
         }
-        // After an outage of the store, an old node needs some seconds to announce itself again.
+        // After an outage of the store, a node without the key needs some seconds to announce itself again.
         let since = *self.agreed_since.insert(agreed_since.unwrap_or_else(|| env.now()));
         Ok((env.now().since(since) < on!(&plane, store => store.lease_ttl()) / 3).then_some(Next::Soon))
     }
@@ -282,7 +278,7 @@ impl Keeper {
         let mut lost = keyring.0.source.read_copy().unwrap_or_default().unwrap_or_default();
         lost.keys.retain(|id, _| missing.contains(id));
         lost.current = None;
-        self.name_faults(&lost, missing, &Others::new());
+        self.name_faults(&lost, missing);
         if keyring.0.source.shape == Shape::Alone && !lost.keys.is_empty() {
             // The node sealed before it lost its store. With a record it stores no plain text, and the keys can be given up.
             let first = |known: Option<&FleetKeys>| Ok(Some(known.unwrap_or(&lost).clone()));
@@ -311,7 +307,7 @@ impl Keeper {
     /// Logs a record that is new to this node, and keeps a copy of it.
     async fn note(&mut self, record: &FleetKeys, tells_others: bool) {
         let Options { plane, keyring, .. } = &self.with;
-        if let Some(key) = keyring.active() {
+        if let Some(key) = keyring.active_id() {
             tracing::info!(key, note = keyring.needed_for_restore(), "records_sealed");
         }
         // The database may have revisions under keys that this record lacks, if the store is another one now.
@@ -332,7 +328,7 @@ impl Keeper {
         }
     }
 
-    fn name_faults(&self, record: &FleetKeys, missing: BTreeSet<String>, others: &Others) {
+    fn name_faults(&self, record: &FleetKeys, missing: BTreeSet<String>) {
         let Options { keyring, faults, .. } = &self.with;
         let key = |id: String| {
             let remedy = keyring.remedy(record, &id);
@@ -344,10 +340,7 @@ impl Keeper {
                 ),
             )
         };
-        let old = others.iter().filter(|(_, node)| node.record_format.is_none()).map(|(id, _)| {
-            (id.clone(), "this node runs release 0.1.0, and cannot open the fleet's records. Upgrade it".to_owned())
-        });
-        faults.set(Kind::KeyMissing, missing.into_iter().map(key).chain(old));
+        faults.set(Kind::KeyMissing, missing.into_iter().map(key));
     }
 
     fn tell(&mut self, why: String) {

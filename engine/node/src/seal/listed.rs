@@ -3,7 +3,6 @@
 //! Uses the fleet's record of keys. Tests: `engine/node/tests/node/unattended/reload.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::panic::AssertUnwindSafe;
 
 use parking_lot::{Mutex, RwLock};
 
@@ -11,12 +10,12 @@ use super::{Keyring, Material};
 
 /// `secrets.keys`, and `secrets.active_key_id`.
 #[derive(Default)]
-pub(super) struct Listed(AssertUnwindSafe<RwLock<Keys>>);
+pub(super) struct Listed(RwLock<Keys>);
 
 #[derive(Clone, Default)]
 struct Keys {
     all: BTreeMap<String, Material>,
-    active: Option<&'static str>,
+    active: Option<String>,
 }
 
 /// [`Keyring::active`] lends an id out, so each stays for the life of the process, once.
@@ -30,11 +29,11 @@ pub(super) fn lasting(id: String) -> &'static str {
 
 impl Listed {
     pub(super) fn new(all: BTreeMap<String, Material>, active: Option<String>) -> Listed {
-        Listed(AssertUnwindSafe(Keys { all, active: active.map(lasting) }.into()))
+        Listed(RwLock::new(Keys { all, active }))
     }
 
-    pub(super) fn active(&self) -> Option<&'static str> {
-        self.0.read().active
+    pub(super) fn active(&self) -> Option<String> {
+        self.0.read().active.clone()
     }
 
     pub(super) fn get(&self, id: &str) -> Option<Material> {

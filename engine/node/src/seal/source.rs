@@ -53,12 +53,10 @@ pub(crate) struct Source {
     pub(crate) shape: Shape,
     /// The wrapping keys of the cluster's secret and of its previous one.
     pub(crate) secrets: Vec<(String, Material)>,
-    /// The wrapping keys of the cluster that a backup comes from, one for each spelling of its secret. They only open.
-    pub(crate) former: Vec<(String, Material)>,
+    /// The wrapping key of the cluster that a backup comes from. It only opens.
+    pub(crate) former: Option<(String, Material)>,
     /// The node's database. The key file and the copy of the record lie beside it.
     pub(crate) database: Option<PathBuf>,
-    /// Whether the fleet must stay on the records that release 0.1.0 reads.
-    pub(crate) keeps_old_format: bool,
 }
 
 /// The wrapping key of a cluster's secret, with its id.

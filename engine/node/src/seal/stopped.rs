@@ -15,7 +15,7 @@ impl Keyring {
     /// The key file, and why it cannot be read.
     pub(crate) fn with_source(&self, source: Source) -> Result<Keyring, String> {
         let own = source.read_key().map_err(|error| about_key_file(&source, &error))?;
-        let keyring = Keyring::of(self.0.listed.all(), self.0.listed.active().map(str::to_owned), source);
+        let keyring = Keyring::of(self.0.listed.all(), self.0.listed.active(), source);
         if let Some((id, material)) = own {
             keyring.0.state.write().own = Some(id.clone());
             keyring.add(id, material);
@@ -46,10 +46,10 @@ impl Keyring {
         }
         if copy.is_some() {
             self.choose(&record);
-        } else if !source.keeps_old_format && matches!(source.shape, Shape::Alone | Shape::Cluster) {
+        } else if matches!(source.shape, Shape::Alone | Shape::Cluster) {
             // A member of a cluster gives this key to its fleet at its start, as a node that has grown does.
             let id = make_key(self)?;
-            self.0.state.write().mode = Mode::Seals(id.leak());
+            self.0.state.write().mode = Mode::Seals(id);
         }
         Ok(())
     }

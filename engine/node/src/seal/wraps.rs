@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordproto::record::keys::{FleetKeys, Opens, SEALED_FORMAT, StoredKey};
+use coordproto::record::keys::{FleetKeys, Opens, StoredKey};
 use coordproto::record::secret::Sealed;
 
 use super::source::{JOIN_ID, Shape, is_secret};
@@ -118,7 +118,7 @@ impl Keyring {
     /// The key that this node's own files choose for sealing.
     pub(super) fn preferred(&self) -> Option<String> {
         let own = self.0.state.read().own.clone().filter(|_| self.0.source.shape == Shape::Alone);
-        self.0.listed.active().map(str::to_owned).or(own)
+        self.0.listed.active().or(own)
     }
 
     /// The keys that this node has at its next start without the store.
@@ -181,14 +181,12 @@ impl Keyring {
         let chosen = self.preferred().into_iter().chain(record.current.clone()).find(|id| self.can_use(record, id));
         let mut state = self.0.state.write();
         state.record = Some(record.clone());
-        state.mode = chosen.map_or(Mode::Blocked, |id| Mode::Seals(super::listed::lasting(id)));
+        state.mode = chosen.map_or(Mode::Blocked, Mode::Seals);
     }
 
     /// What this node announces in its presence.
     pub(crate) fn opens(&self) -> Opens {
-        let holds_back = self.0.source.keeps_old_format && self.0.state.read().mode == Mode::Old;
         let mut opens = Opens::default();
-        opens.record_format = Some(SEALED_FORMAT - u32::from(holds_back));
         opens.key_ids = self.key_ids().into_iter().collect();
         opens.secret_ids = self.0.source.secrets.iter().map(|(id, _)| id.clone()).collect();
         opens.secret_ids.extend(self.0.state.read().admitted.iter().map(|(id, _)| id.clone()));
@@ -226,7 +224,7 @@ impl Keyring {
     pub(crate) fn needed_for_restore(&self) -> String {
         let needed = match (self.0.listed.active(), self.0.source.shape, self.0.source.key_file()) {
             (Some(_), ..) => "the keys in secrets.keys".to_owned(),
-            _ if self.active().is_none() => return "This node has no key, and seals nothing.".to_owned(),
+            _ if self.active_id().is_none() => return "This node has no key, and seals nothing.".to_owned(),
             (None, Shape::Client, _) => "the members' secrets.keys, or else their stream.cluster.secret".to_owned(),
             (None, Shape::Cluster, _) => "stream.cluster.secret as it is now".to_owned(),
             (None, _, file) => format!("the key in {}", file.unwrap_or_default().display()),

@@ -7,6 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
+use engine::broker::{Cluster, Settings, Store};
+use engine::env::Env;
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node};
 use secrecy::ExposeSecret;
@@ -159,19 +161,23 @@ async fn lone_node_without_a_setting_stores_no_plain_word() {
     stop(node).await;
 }
 
-/// The same turns with `secrets.keep_old_format`, which is then removed. It also shows that the search finds plain words.
+/// The same turns on an external NATS without a key, and then with one. It also shows that the search finds plain words.
 #[tokio::test]
-async fn old_format_stays_plain_and_opens_after_the_setting_is_lifted() {
+async fn plain_records_open_after_the_fleet_begins_to_seal() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), provider().await);
     let mut fleet = Fleet::new(dir.path(), 1);
-    fleet.files[0]["secrets"] = json!({"keep_old_format": true});
+    fs::create_dir_all(fleet.home(0)).unwrap();
+    let settings = Settings { store: Store::Kept(fleet.home(0).join("nats")), ready_within: SOON, ..Settings::new(1) };
+    let nats = Cluster::start(settings, Env::system()).await.unwrap();
+    fleet.files[0]["stream"] = json!({"type": "nats", "urls": [nats.access().exposed()]});
+    fleet.files[0]["coordination"] = json!({"lease_ttl_seconds": 20});
     let node = start(&fleet, 0).await;
     assert_eq!(converse(&node, &provider).await, WORDS.into());
-    assert!(!fleet.home(0).join("node.db.key").exists());
     stop(node).await;
 
-    fleet.files[0]["secrets"] = json!({});
+    fleet.files[0]["secrets"] = json!({"keys": [key("k1")]});
     let node = start(&fleet, 0).await;
+    node.until("it seals", SOON, |_| node.read("log").contains("records_sealed")).await;
     node.run(&["secrets", "rekey"], "").await;
     assert_eq!(send(&node, "cy", "m4", "later-word").await, 202);
     node.run(&["seats", "resume", "cy"], "").await;

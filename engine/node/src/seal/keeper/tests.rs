@@ -139,33 +139,27 @@ async fn nodes_that_start_together_agree_on_one_key() {
     let keys: Vec<String> = nodes[0].record().await.unwrap().keys.into_keys().collect();
     assert_eq!(keys.len(), 1);
     for node in &nodes {
-        assert_eq!((node.keyring.key_ids(), node.keyring.active()), (keys.clone(), Some(&*keys[0])));
+        assert_eq!((node.keyring.key_ids(), node.keyring.active_id()), (keys.clone(), Some(keys[0].clone())));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn old_or_holding_node_keeps_the_fleet_on_plain_records() {
+async fn node_without_the_key_keeps_the_fleet_on_plain_records_which_open_later() {
     let fleet = Fleet::new();
-    let old = fleet.process("n0", json!({"key_ids": []})).await;
+    let keyless = fleet.process("n0", json!({"key_ids": []})).await;
     let mut node = fleet.started("n1", cluster(&["s"]), &[]).await;
-    assert_eq!((fleet.sealed_with(&node, "m1").await, node.keyring.active()), (None, None));
-    assert!(old.0.inbox().delivery("ada", "m1").await.unwrap().is_some());
+    assert_eq!((fleet.sealed_with(&node, "m1").await, node.keyring.active_id()), (None, None));
+    assert!(keyless.0.inbox().delivery("ada", "m1").await.unwrap().is_some());
 
-    let holding = fleet.started("n2", Source { keeps_old_format: true, ..cluster(&["s"]) }, &[]).await;
-    fleet.end(old).await;
     assert_eq!((node.look().await, node.record().await), (Next::Later, None));
 
-    fleet.end(holding).await;
+    fleet.end(keyless).await;
     fleet.store.choose(|_| Fault::DropRequest);
-    assert!(Box::pin(node.keeper.look()).await.is_err() && node.keyring.active().is_none(), "unknown is not yes");
+    assert!(Box::pin(node.keeper.look()).await.is_err() && node.keyring.active_id().is_none(), "unknown is not yes");
     fleet.store.choose(|_| Fault::None);
     assert_eq!(node.look().await, Next::AtRest);
     assert!(fleet.sealed_with(&node, "m2").await.is_some());
     assert_eq!(node.text("m1").await.unwrap(), "hush");
-
-    let _late = fleet.process("n4", json!({"key_ids": []})).await;
-    node.look().await;
-    assert_eq!(node.missing(), ["n4"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -178,10 +172,10 @@ async fn fleet_with_a_company_agrees_for_a_while_before_it_seals() {
     let origin = Origin { author, author_kind: "operator".to_owned(), source: "api".to_owned(), created_at };
     let _active = node.store.config().activate(&Proposal::new("r1", origin), "{}".into(), created_at).await.unwrap();
     assert_eq!(node.look().await, Next::Soon);
-    // An old node announces itself again after an outage.
-    let old = fleet.process("n0", json!({"company_version": 1})).await;
+    // A node without the key announces itself again after an outage.
+    let keyless = fleet.process("n0", json!({"company_version": 1})).await;
     assert_eq!(node.look().await, Next::Later);
-    fleet.end(old).await;
+    fleet.end(keyless).await;
     assert_eq!(node.look().await, Next::Soon);
     fleet.env.sleep(TTL / 3).await;
     assert_eq!(node.look().await, Next::AtRest);
@@ -214,7 +208,7 @@ async fn listed_key_seals_once_every_live_node_has_it() {
     let (fleet, key) = (Fleet::new(), generate().unwrap());
     let without = fleet.started("n1", cluster(&["s"]), &[]).await;
     let mut with = fleet.started("n2", cluster(&["s"]), &[&key]).await;
-    assert_eq!(fleet.sealed_with(&with, "m1").await.as_deref(), without.keyring.active());
+    assert_eq!(fleet.sealed_with(&with, "m1").await, without.keyring.active_id());
     fleet.end(without).await;
     with.look().await;
     assert_eq!(fleet.sealed_with(&with, "m2").await.as_ref(), Some(&key.id));
@@ -253,7 +247,7 @@ async fn corrected_material_opens_the_earlier_keys_without_the_old_secret() {
 async fn lone_node_that_sealed_before_stores_no_plain_text_in_a_new_store() {
     let (before, mut fleet) = (Fleet::new(), Fleet::new());
     let lone = before.started("n1", alone(), &[]).await;
-    let (key, sealed) = (lone.keyring.active().unwrap().to_owned(), lone.keyring.seal("secret:A", b"hush").unwrap());
+    let (key, sealed) = (lone.keyring.active_id().unwrap(), lone.keyring.seal("secret:A", b"hush").unwrap());
     before.end(lone.closed().await).await;
     fleet.dir = before.dir;
     std::fs::remove_file(fleet.dir.path().join("n1.key")).unwrap();
@@ -295,7 +289,7 @@ async fn keys_of_a_cluster_move_to_every_shape_with_its_secret() {
         assert!(fleet::check(&node.keyring, Some(&record), []).unwrap_err().contains("previous_cluster_secret"));
         fleet.end(node.closed().await).await;
 
-        let node = fleet.started("n1", Source { former: vec![wrapping_key("old")], ..shape.clone() }, keys).await;
+        let node = fleet.started("n1", Source { former: Some(wrapping_key("old")), ..shape.clone() }, keys).await;
         assert_eq!(fleet::check(&node.keyring, Some(&record), []), Ok(()));
         fleet::adopt(node.store.keys(), &node.keyring, Some(&record)).await.unwrap();
         fleet.end(node.closed().await).await;
@@ -338,7 +332,7 @@ async fn key_of_a_lone_node_reaches_the_running_nodes_of_its_cluster() {
 #[tokio::test(start_paused = true)]
 async fn largest_plain_message_is_accepted_sealed_and_can_become_a_dead_letter() {
     let (fleet, key) = (Fleet::new(), Key { id: "k".repeat(64), ..generate().unwrap() });
-    let (plain, _presence) = fleet.process("p", json!({"record_format": 3, "key_ids": [key.id]})).await;
+    let (plain, _presence) = fleet.process("p", json!({"key_ids": [key.id]})).await;
     let node = fleet.started("n1", Source::default(), &[&key]).await;
     let empty = Waiting { seat: "ada".to_owned(), delivery: message("m1", "") }.encode().len();
     let text = "x".repeat(VALUE_BYTES_MAX - (16 << 10) - empty);

@@ -27,6 +27,10 @@ pub use schema::schema;
 /// With more problems than this, none quotes its value.
 const QUOTED_MAX: usize = 100;
 
+/// Why `secrets.keep_old_format` is refused. Its operator must know that sealing begins, and that a key needs a copy.
+const KEEP_OLD_FORMAT: &str = "no longer supported; remove this key. The fleet then seals its new records, and still reads \
+                               the plain ones. Run `crewlet secrets rekey`, and keep a copy of the fleet's key";
+
 /// A node file. A key that is left out has its default.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
@@ -43,6 +47,8 @@ pub struct NodeFile {
     pub secrets: Secrets,
     /// The operator's API.
     pub api: Api,
+    /// Scheduled backups.
+    pub backup: Option<Backup>,
     /// The log.
     pub logging: Logging,
 }
@@ -82,11 +88,13 @@ pub struct Coordination {
     pub kind: Option<CoordinationKind>,
     /// How long the lease of a seat or a node lasts without a renewal.
     pub lease_ttl_seconds: u64,
+    /// The TTL with which the node binds the fleet's seats.
+    pub seat_ttl_seconds: Option<u64>,
 }
 
 impl Default for Coordination {
     fn default() -> Coordination {
-        Coordination { kind: None, lease_ttl_seconds: 45 }
+        Coordination { kind: None, lease_ttl_seconds: 45, seat_ttl_seconds: None }
     }
 }
 
@@ -115,6 +123,66 @@ pub struct Stream {
     pub replicas: Option<u8>,
     /// The cluster that the embedded brokers of the fleet form.
     pub cluster: Option<Cluster>,
+    /// Makes the node a client node.
+    pub join: Option<Join>,
+    /// The login at an external NATS.
+    pub auth: Option<NatsAuth>,
+    /// The certificates for an external NATS.
+    pub tls: Option<NatsTls>,
+    /// The JetStream domain of an external NATS.
+    pub domain: Option<String>,
+    /// The first part of every bucket's name in an external NATS.
+    pub prefix: Option<String>,
+    /// The size of a slot's bucket in an external NATS, in MiB. `default` stands for all other slots.
+    pub bucket_mib: Option<BTreeMap<String, u64>>,
+}
+
+/// How a client node reaches its fleet.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct Join {
+    /// The members that it dials.
+    pub members: Vec<String>,
+    /// Its join credential.
+    pub credential: Option<Template>,
+    /// A file with it.
+    pub credential_file: Option<String>,
+}
+
+/// The login at an external NATS.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct NatsAuth {
+    /// A user's name.
+    pub user: Option<String>,
+    /// The user's password.
+    pub password: Option<Template>,
+    /// A file with the password.
+    pub password_file: Option<String>,
+    /// The server's token.
+    pub token: Option<Template>,
+    /// A file with the token.
+    pub token_file: Option<String>,
+    /// The seed of a user's nkey.
+    pub nkey_seed: Option<Template>,
+    /// A file with the seed.
+    pub nkey_seed_file: Option<String>,
+    /// A `.creds` file.
+    pub credentials_file: Option<String>,
+}
+
+/// The certificates for an external NATS: PEM files.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct NatsTls {
+    /// The CAs of the servers, instead of the system's.
+    pub ca: Option<String>,
+    /// The node's certificate, for mutual TLS.
+    pub certificate: Option<String>,
+    /// Its key.
+    pub key: Option<String>,
+    /// Whether TLS starts before the server's greeting.
+    pub handshake_first: bool,
 }
 
 /// Which broker a node uses.
@@ -144,8 +212,30 @@ pub struct Cluster {
     pub secret: Option<Template>,
     /// A file with it.
     pub secret_file: Option<String>,
+    /// The secret before a rotation.
+    pub previous_secret: Option<Template>,
+    /// A file with it.
+    pub previous_secret_file: Option<String>,
     /// The certificates of the brokers.
     pub tls: Option<ClusterTls>,
+    /// Lets a member listen for client nodes.
+    pub clients: Option<Clients>,
+}
+
+/// How a member admits client nodes.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct Clients {
+    /// Where it listens for them.
+    pub port: u16,
+    /// A file with the join credentials that it admits.
+    pub credentials_file: String,
+}
+
+impl Default for Clients {
+    fn default() -> Clients {
+        Clients { port: 4222, credentials_file: String::new() }
+    }
 }
 
 /// The certificates of a cluster's brokers: PEM files.
@@ -176,6 +266,10 @@ pub struct Secrets {
     pub keys: Vec<Key>,
     /// The one that seals.
     pub active_key_id: Option<String>,
+    /// The secret of the cluster that a backup comes from.
+    pub previous_cluster_secret: Option<Template>,
+    /// A file with it.
+    pub previous_cluster_secret_file: Option<String>,
 }
 
 /// A key.
@@ -200,12 +294,24 @@ pub struct Api {
     pub port: u16,
     /// Who may use it.
     pub auth: Auth,
+    /// The certificate for HTTPS.
+    pub tls: Option<ApiTls>,
 }
 
 impl Default for Api {
     fn default() -> Api {
-        Api { host: "127.0.0.1".to_owned(), port: 8080, auth: Auth::default() }
+        Api { host: "127.0.0.1".to_owned(), port: 8080, auth: Auth::default(), tls: None }
     }
+}
+
+/// The certificate for HTTPS: PEM files.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct ApiTls {
+    /// The certificate chain.
+    pub certificate: String,
+    /// Its key.
+    pub key: String,
 }
 
 /// Who may use the API.
@@ -228,6 +334,28 @@ pub struct Token {
     pub token: Option<Template>,
     /// A file with it.
     pub token_file: Option<String>,
+    /// What the token may do. `None`: everything.
+    pub scopes: Option<Vec<String>>,
+    /// The seats to which it is limited. `None`: no limit.
+    pub seats: Option<BTreeSet<String>>,
+}
+
+/// Scheduled backups.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(default)]
+pub struct Backup {
+    /// The directory of this node's backups.
+    pub path: String,
+    /// The age of the fleet's newest backup at which the next one is due.
+    pub every_seconds: u64,
+    /// How many backups stay in the directory.
+    pub keep: usize,
+}
+
+impl Default for Backup {
+    fn default() -> Backup {
+        Backup { path: String::new(), every_seconds: 86_400, keep: 7 }
+    }
 }
 
 /// The log.
@@ -236,6 +364,19 @@ pub struct Token {
 pub struct Logging {
     /// As `RUST_LOG`, which wins.
     pub level: Option<String>,
+    /// The form of its lines.
+    pub format: LogFormat,
+}
+
+/// The form of the log's lines.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogFormat {
+    /// For people.
+    #[default]
+    Text,
+    /// One object on each line.
+    Json,
 }
 
 impl NodeFile {
@@ -246,6 +387,9 @@ impl NodeFile {
     pub fn read(value: &Value) -> Result<NodeFile, Problems> {
         let mut problems = Vec::new();
         let sound = fields::FILE.check(value, &At::Root, Unknown::Refuse, &mut problems);
+        if let Some(unknown) = problems.iter_mut().find(|problem| problem.path == "secrets.keep_old_format") {
+            unknown.rule = KEEP_OLD_FORMAT.to_owned();
+        }
         match sound.map(NodeFile::deserialize) {
             Some(Ok(file)) => {
                 check(&file, &mut problems);

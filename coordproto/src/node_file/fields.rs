@@ -178,11 +178,6 @@ const SECRETS: Shape = Shape::Fields(&[
     )
     .secret(),
     field("previous_cluster_secret_file", FREE, "A file with that secret."),
-    field(
-        "keep_old_format",
-        Shape::Flag,
-        "Keeps the fleet on format 2 during an upgrade: conversations are not sealed. `false` by default.",
-    ),
 ]);
 
 const KEY: Shape = Shape::Fields(&[

@@ -38,6 +38,7 @@ fn each_mistake_names_its_key_its_value_and_its_rule() {
         (json!({"nodes": {}}), "nodes: unknown key; did you mean node?"),
         (json!({"stream": {"store-dir": "x"}}), "stream.store-dir: unknown key; did you mean store_dir?"),
         (json!({"logging": {"colour": "x"}}), "logging.colour: unknown key; known are level, format"),
+        (json!({"secrets": {"keep_old_format": true}}), &format!("secrets.keep_old_format: {KEEP_OLD_FORMAT}")),
         (json!({"api": {"port": 99999}}), "api.port = 99999: a whole number from 0 to 65535"),
         (json!({"api": {"port": "http"}}), "api.port = \"http\": a whole number"),
         (json!({"stream": {"type": "kafka"}}), "stream.type = \"kafka\": one of embedded, nats, memory"),

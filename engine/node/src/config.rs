@@ -5,30 +5,30 @@
 
 mod api;
 mod cluster;
+mod data;
 mod external;
 mod join;
 mod keys;
 mod logging;
 mod references;
 mod report;
-mod store_dir;
 mod upkeep;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coordproto::api::ages::Ages;
 use coordproto::company::Problem;
-use coordproto::input::{log_filter, trimmed};
-use coordproto::node_file::{self, CoordinationKind, NodeFile, StreamKind};
+use coordproto::input::trimmed;
+use coordproto::node_file::{self, CoordinationKind, LogFormat, NodeFile, StreamKind};
 use coordproto::terminal::line;
-use engine::broker::{Access, JoinCredential, Joining, NodeSettings, Secret};
+use engine::broker::{Access, JoinCredential, Joining, NodeSettings};
 use engine::input;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+pub(crate) use self::data::own_data_dir;
 pub(crate) use self::join::JoinFlags;
 pub(crate) use self::logging::json_log;
 pub(crate) use self::report::check;
@@ -37,6 +37,7 @@ use crate::control::document::{self, Kind, Parsed, Syntax, TEXT_BYTES_MAX};
 use crate::duties::backups;
 use crate::http::auth::Tokens;
 use crate::http::tls::Certificate;
+use crate::observe::log;
 use crate::seal::Keyring;
 
 /// The variable with the id of a node whose file has none.
@@ -45,8 +46,8 @@ const NODE_ID: &str = "CREWLET_NODE_ID";
 /// The most mistakes that an error lists.
 const LISTED_MAX: usize = 100;
 
-/// The exact value of a variable. An error names one that is not UTF-8.
-type Variables<'a> = &'a dyn Fn(&str) -> io::Result<Option<String>>;
+/// The variables of a process, as [`std::env::var_os`] gives them.
+pub type Variables<'a> = &'a dyn Fn(&str) -> Option<OsString>;
 
 /// The settings of a node.
 pub struct Settings {
@@ -68,13 +69,6 @@ pub struct Settings {
     pub api: Option<Api>,
     /// The log's filter.
     pub log: Option<String>,
-}
-
-/// The settings that [`Settings`] has no field for. A field there would break programs that build one.
-#[derive(Default)]
-pub(crate) struct Additions {
-    /// The keys of the node file that release 0.1.0 did not have.
-    keys: Vec<String>,
     /// The cluster's secret before a rotation, and the clients that a member admits.
     pub(crate) joining: Joining,
     /// Whether the leases end with the process: `coordination.type = "local"`.
@@ -105,7 +99,58 @@ pub(crate) struct Reloads {
     pub(crate) flags: JoinFlags,
 }
 
-impl Additions {
+impl Settings {
+    /// The settings of a node without an API and without keys. All else has its default.
+    pub fn new(node: String, broker: Broker, store: PathBuf) -> Settings {
+        Settings {
+            node,
+            about: node_file::Node::default(),
+            broker,
+            replicas: None,
+            lease_ttl: Duration::from_secs(node_file::Coordination::default().lease_ttl_seconds),
+            store,
+            keyring: Keyring::default(),
+            api: None,
+            log: None,
+            joining: Joining::default(),
+            local_leases: false,
+            seat_ttl: None,
+            certificate: None,
+            certificates: Vec::new(),
+            backups: None,
+            fixed: BTreeMap::new(),
+            reloads: Reloads::default(),
+            json_log: false,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Reads the file of a node that keeps data, or takes the defaults.
+    ///
+    /// # Errors
+    /// All mistakes, each with its key and its place. Never a secret.
+    pub fn load(file: Option<&Path>, variables: Variables<'_>) -> Result<Settings, ConfigError> {
+        let settings = load_with(file, &JoinFlags::default(), variables, &[])?;
+        if settings.store.as_os_str().is_empty() {
+            return Err(ConfigError::of(
+                file,
+                vec!["this client node keeps no data; use the file of a member".to_owned()],
+            ));
+        }
+        Ok(settings)
+    }
+
+    /// As [`Settings::load`], with the flags of `crewlet run`, and also for a node that keeps no data.
+    pub(crate) fn load_to_run(file: Option<&Path>, flags: &JoinFlags) -> Result<Settings, ConfigError> {
+        load_with(file, flags, &process_variable, &[])
+    }
+
+    /// As [`Settings::load_to_run`], but it accepts bad certificate files, which must not keep a leaked token valid.
+    pub(crate) fn load_tokens_and_keys(file: Option<&Path>, flags: &JoinFlags) -> Result<Settings, ConfigError> {
+        let certificates = ["api.tls.", "stream.cluster.clients.", "stream.cluster.tls.", "stream.tls."];
+        load_with(file, flags, &process_variable, &certificates)
+    }
+
     /// Logs the warnings. Call it once the log has started.
     pub(crate) fn warn(&self) {
         for Problem { path, rule } in &self.warnings {
@@ -115,7 +160,7 @@ impl Additions {
 }
 
 /// Where a node finds the fleet's records.
-#[expect(clippy::large_enum_variant, reason = "a node has one, and the variants are released")]
+#[expect(clippy::large_enum_variant, reason = "a node has one")]
 pub enum Broker {
     /// In its own memory.
     None,
@@ -180,43 +225,17 @@ fn lines(mistakes: &[String]) -> String {
     }
 }
 
-/// Reads a node file, or takes the defaults. Logs each doubtful setting as `setting_warning`.
+/// As [`Settings::load`].
 ///
 /// # Errors
-/// All mistakes, each with its key and its place. Never a secret. A key that [`Settings`] has no field for is a mistake here.
+/// As [`Settings::load`].
 pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -> Result<Settings, ConfigError> {
-    let (settings, additions) = load_with(file, &JoinFlags::default(), &|name| Ok(environment(name)), &[])?;
-    additions.warn();
-    let unsupported = |key| format!("{key}: only `crewlet run` supports this key");
-    let mistakes: Vec<_> = additions.keys.iter().map(unsupported).collect();
-    if mistakes.is_empty() { Ok(settings) } else { Err(ConfigError::of(file, mistakes)) }
+    Settings::load(file, &|name| environment(name).map(OsString::from))
 }
 
-/// As [`load`], with every key and the variables of this process. The caller logs the warnings.
-pub(crate) fn load_all(file: Option<&Path>) -> Result<(Settings, Additions), ConfigError> {
-    let loaded = load_to_run(file, &JoinFlags::default())?;
-    if loaded.0.store.as_os_str().is_empty() {
-        return Err(ConfigError::of(file, vec!["this client node keeps no data; use the file of a member".to_owned()]));
-    }
-    Ok(loaded)
-}
-
-/// As [`load_all`], with the flags of `crewlet run`, and also for a node that keeps no data.
-pub(crate) fn load_to_run(file: Option<&Path>, flags: &JoinFlags) -> Result<(Settings, Additions), ConfigError> {
-    load_with(file, flags, &input::exact_variable, &[])
-}
-
-/// As [`load_to_run`], but it accepts bad certificate files, which must not keep a leaked token valid.
-pub(crate) fn load_tokens_and_keys(
-    file: Option<&Path>,
-    flags: &JoinFlags,
-) -> Result<(Settings, Additions), ConfigError> {
-    load_with(
-        file,
-        flags,
-        &input::exact_variable,
-        &["api.tls.", "stream.cluster.clients.", "stream.cluster.tls.", "stream.tls."],
-    )
+/// The [`Variables`] of this process.
+pub(crate) fn process_variable(name: &str) -> Option<OsString> {
+    std::env::var_os(name)
 }
 
 fn load_with(
@@ -224,7 +243,7 @@ fn load_with(
     flags: &JoinFlags,
     variables: Variables<'_>,
     ignored: &[&str],
-) -> Result<(Settings, Additions), ConfigError> {
+) -> Result<Settings, ConfigError> {
     let failed = |mistakes| ConfigError::of(file, mistakes);
     let mut parsed = file.map(read).transpose().map_err(|mistake| failed(vec![mistake]))?;
     // The broker and other child processes have working directories of their own.
@@ -240,14 +259,13 @@ fn load_with(
             .flat_map(|tls| ["certificate", "key", "ca", "credentials_file"].map(|file| format!("{tls}{file}"))),
     );
     let settings = resolver.resolve();
-    let Resolver { problems, lacks, mut additions, .. } = resolver;
+    let Resolver { problems, lacks, mut warnings, .. } = resolver;
     let problems = report::sorted([problems, lacks].concat());
 
     if let Some(settings) = settings.filter(|_| problems.is_empty() && !is_flawed) {
         let of_reader = parsed.iter().flat_map(|parsed| parsed.warnings(&[]));
-        additions.warnings.extend(of_reader.map(|finding| Problem { path: finding.path, rule: finding.rule }));
-        additions.warnings = report::sorted(additions.warnings);
-        return Ok((settings, additions));
+        warnings.extend(of_reader.map(|finding| Problem { path: finding.path, rule: finding.rule }));
+        return Ok(Settings { warnings: report::sorted(warnings), ..settings });
     }
     let (placed, others): (Vec<_>, Vec<_>) =
         problems.into_iter().partition(|problem| parsed.is_some() && !problem.path.starts_with(NODE_ID));
@@ -272,14 +290,14 @@ struct Resolver<'a> {
     base: PathBuf,
     /// Whether no node will start with the settings.
     is_check: bool,
-    /// The whole file, for the keys that [`NodeFile`] has no field for.
+    /// The whole file. It tells a key that is written from one that has its default.
     value: Value,
-    additions: Additions,
-    /// Other values than the cluster's secret that may wrap the fleet's keys.
-    earlier_secrets: Vec<Secret>,
+    joining: Joining,
+    certificates: Vec<Files>,
     /// That of a client node.
     credential: Option<JoinCredential>,
     problems: Vec<Problem>,
+    warnings: Vec<Problem>,
     /// The variables and files that this machine lacks.
     lacks: Vec<Problem>,
     /// The keys whose values are stand-ins.
@@ -293,10 +311,11 @@ impl<'a> Resolver<'a> {
             base,
             is_check,
             value,
-            additions: Additions::default(),
-            earlier_secrets: Vec::new(),
+            joining: Joining::default(),
+            certificates: Vec::new(),
             credential: None,
             problems: Vec::new(),
+            warnings: Vec::new(),
             lacks: Vec::new(),
             unknown: BTreeSet::new(),
         }
@@ -306,7 +325,7 @@ impl<'a> Resolver<'a> {
     fn resolve(&mut self) -> Option<Settings> {
         let mut value = self.value.take();
         let warnings = node_file::prepare(&mut value, &mut |written| self.expand(written));
-        self.additions.warnings.extend(warnings);
+        self.warnings.extend(warnings);
         let file = match NodeFile::read(&value) {
             Ok(file) => file,
             Err(problems) => {
@@ -316,7 +335,6 @@ impl<'a> Resolver<'a> {
         };
         self.value = value;
         let settings = self.settings(file);
-        self.upkeep(&settings);
         if self.is_check {
             self.check_start(&settings);
         }
@@ -327,6 +345,10 @@ impl<'a> Resolver<'a> {
         if self.is_client() {
             self.client_defaults(&mut file);
         }
+        self.check_seat_ttl(&file.coordination);
+        if let Some(Err(rule)) = file.logging.level.as_deref().map(log::parse) {
+            self.refuse("logging.level", rule);
+        }
         let node = self.node_id(file.node.id.as_deref());
         let store = match &file.store.path {
             Some(path) => self.data_path("store.path", path),
@@ -335,36 +357,41 @@ impl<'a> Resolver<'a> {
         };
         let broker = self.broker(&file, &node, &store);
         let keyring = self.keyring(&file.secrets, &broker, &store);
-        self.log_format();
-        self.seat_ttl(file.coordination.lease_ttl_seconds);
+        let mut api = None;
+        let mut certificate = None;
+        if file.api.port != 0 {
+            certificate = file.api.tls.as_ref().and_then(|tls| self.certificate(tls));
+            api = Some(self.api(&file.api));
+        }
         Settings {
-            broker,
             replicas: file.stream.replicas,
             lease_ttl: Duration::from_secs(file.coordination.lease_ttl_seconds),
-            store,
-            keyring,
-            api: (file.api.port != 0).then(|| self.api(&file.api)),
-            log: file.logging.level.map(|level| self.log_filter(&level)),
+            local_leases: file.coordination() == CoordinationKind::Local,
+            seat_ttl: file.coordination.seat_ttl_seconds.map(Duration::from_secs),
+            joining: std::mem::take(&mut self.joining),
+            certificates: self.checked_certificates(&node, &broker),
+            backups: file.backup.map(|backup| self.backups(backup)),
+            fixed: self.fixed_sections(),
+            json_log: file.logging.format == LogFormat::Json,
+            log: file.logging.level,
             about: file.node,
-            node,
+            keyring,
+            api,
+            certificate,
+            ..Settings::new(node, broker, store)
         }
     }
 
-    fn seat_ttl(&mut self, lease_ttl_seconds: u64) {
-        let key = "coordination.seat_ttl_seconds";
-        let least = lease_ttl_seconds * u64::from(Ages::FACTOR_MIN);
-        // The table of fields allows only a whole number, also in the form 900.0.
-        let Some(seconds) = self.added::<f64>(key).map(|seconds| seconds as u64) else { return };
-        if seconds < least {
-            self.refuse(key, format!("at least {least}: four times coordination.lease_ttl_seconds"));
+    fn check_seat_ttl(&mut self, coordination: &node_file::Coordination) {
+        let least = coordination.lease_ttl_seconds * u64::from(Ages::FACTOR_MIN);
+        if coordination.seat_ttl_seconds.is_some_and(|seconds| seconds < least) {
+            let rule = format!("at least {least}: four times coordination.lease_ttl_seconds");
+            self.refuse("coordination.seat_ttl_seconds", rule);
         }
-        self.additions.seat_ttl = Some(Duration::from_secs(seconds));
     }
 
     fn node_id(&mut self, written: Option<&str>) -> String {
-        let variable = (self.variables)(NODE_ID);
-        let variable = variable.map(|id| id.map(|id| trimmed(&id).to_owned()).filter(|id| !id.is_empty()));
-        match (written, variable) {
+        match (written, variable(self.variables, NODE_ID)) {
             (Some(id), variable) => {
                 if matches!(variable, Ok(Some(other)) if other != id) && !self.unknown.contains("node.id") {
                     self.warn("node.id", format!("{NODE_ID} has another id, and no effect beside this key"));
@@ -376,62 +403,38 @@ impl<'a> Resolver<'a> {
                 Err(rule) => self.refuse(format!("{NODE_ID} = {id:?}"), rule),
             },
             (None, Ok(None)) => {}
-            (None, Err(error)) => self.refuse(NODE_ID, error.to_string()),
+            (None, Err(rule)) => self.refuse(NODE_ID, rule),
         }
         if self.is_client() { join::own_id() } else { "node-0".to_owned() }
-    }
-
-    fn log_filter(&mut self, level: &str) -> String {
-        let read = log_filter(level, crate::observe::log::NODE_FILTER);
-        read.warnings.into_iter().for_each(|rule| self.warn("logging.level", rule));
-        read.filter
     }
 
     fn broker(&mut self, file: &NodeFile, node: &str, database: &Path) -> Broker {
         let stream = &file.stream;
         self.only_for_external(stream);
-        self.additions.local_leases = file.coordination() == CoordinationKind::Local;
+        if let Some(join) = &stream.join {
+            return self.join(join).unwrap_or(Broker::None);
+        }
         match stream.kind {
-            _ if self.is_client() => self.join().unwrap_or(Broker::None),
             StreamKind::Memory => Broker::None,
             StreamKind::Nats => self.external(stream),
             StreamKind::Embedded => {
                 let directory = match stream.store_dir.as_deref() {
                     Some("") => None,
                     Some(path) => Some(self.data_path("stream.store_dir", path)),
-                    None => Some(self.default_store_dir(database)),
+                    None => Some(self.default_store_dir(database, file.coordination())),
                 };
                 let cluster = stream.cluster.as_ref().map(|cluster| self.cluster(cluster, node, stream.replicas));
                 Broker::Embedded(Box::new(NodeSettings { directory, cluster, ..NodeSettings::new(node) }))
             }
         }
     }
-
-    /// The value of a key that [`NodeFile`] has no field for, such as `api.tls` or `api.auth.tokens[0].scopes`.
-    fn added<T: DeserializeOwned>(&mut self, key: &str) -> Option<T> {
-        let pointer = format!("/{}", key.replace(['.', '['], "/").replace(']', ""));
-        let read = T::deserialize(self.value.pointer(&pointer).filter(|value| !value.is_null())?);
-        self.additions.keys.push(key.to_owned());
-        // The decoder's text could quote a secret.
-        read.map_err(|_| self.refuse(key, "this build cannot read it")).ok()
-    }
 }
 
-/// The user's directory for the data of `crewlet`.
-pub fn data_dir(environment: &dyn Fn(&str) -> Option<String>) -> Option<PathBuf> {
-    let find = |cut: fn(&str) -> &str| {
-        let set =
-            |name: &str| environment(name).map(|path| PathBuf::from(cut(&path))).filter(|path| path.is_absolute());
-        let below = if cfg!(target_os = "macos") { "Library/Application Support" } else { ".local/share" };
-        Some(set("XDG_DATA_HOME").or_else(|| set("HOME").map(|home| home.join(below)))?.join("crewlet"))
-    };
-    // Release 0.1.0 kept a variable's line end in the directory's name.
-    find(|exact| exact).filter(|released| released.exists()).or_else(|| find(trimmed))
-}
-
-/// As [`data_dir`], with the variables of this process. A node warns of one that is not UTF-8, and skips it too.
-pub(crate) fn own_data_dir() -> Option<PathBuf> {
-    data_dir(&|name| input::exact_variable(name).ok().flatten())
+/// A variable without its final newline. An empty one counts as none. An error names one that is not UTF-8.
+fn variable(variables: Variables<'_>, name: &str) -> Result<Option<String>, String> {
+    let Some(value) = variables(name) else { return Ok(None) };
+    let text = value.to_str().ok_or_else(|| format!("the variable {name} is not UTF-8; set it again"))?;
+    Ok(Some(trimmed(text).to_owned()).filter(|text| !text.is_empty()))
 }
 
 /// The name of this machine, on Linux.

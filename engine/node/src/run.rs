@@ -36,7 +36,7 @@ use tokio::sync::oneshot;
 
 pub(crate) use self::join::FleetJoiner;
 use self::running::RunningNode;
-use crate::config::{self, Additions, Broker, Settings};
+use crate::config::{self, Broker, Settings};
 use crate::control::{self, Control, Seed};
 use crate::http::tls::Certificate;
 use crate::http::{self, Api, metrics, server};
@@ -105,19 +105,7 @@ pub async fn run(
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
 ) -> Result<(), RunError> {
-    run_with(env, (settings, Additions::default()), seed, started, stop).await
-}
-
-/// As [`run`], with every key of the node file.
-///
-/// The generic callbacks stay in this small function, and reach the node through two channels.
-pub(crate) async fn run_with(
-    env: Env,
-    settings: (Settings, Additions),
-    seed: Option<Seed>,
-    started: impl FnOnce(&Control),
-    stop: impl Future<Output = Duration>,
-) -> Result<(), RunError> {
+    // The generic callbacks stay in this small function, and reach the node through two channels.
     let (started_sender, started_receiver) = oneshot::channel();
     let (stop_sender, stop_receiver) = oneshot::channel();
     let callbacks = async {
@@ -136,7 +124,7 @@ pub(crate) async fn run_with(
 #[inline(never)]
 fn run_boxed(
     env: Env,
-    settings: (Settings, Additions),
+    settings: Settings,
     seed: Option<Seed>,
     started: oneshot::Sender<Control>,
     stop: oneshot::Receiver<Duration>,
@@ -149,7 +137,7 @@ fn run_boxed(
 /// Runs [`run_node`] with what only a real process has: the HTTP server, reloads of files, and the service manager.
 async fn run_process(
     env: Env,
-    (settings, mut additions): (Settings, Additions),
+    mut settings: Settings,
     seed: Option<Seed>,
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
@@ -157,11 +145,11 @@ async fn run_process(
     notify_manager(&[extend_timeout(BOOT_WITHIN)]);
     let api = new_api(&env, &settings);
     let store_metrics = Export::new(api.sources());
-    let _certificate_checks = spawn_certificate_checks(&env, &api, &additions);
-    let _reloads = reload::start(&env, &api, &settings, &mut additions);
+    let _certificate_checks = spawn_certificate_checks(&env, &api, &settings);
+    let _reloads = reload::start(&env, &api, &mut settings);
     report_waiting_for(&api, "its coordination store");
     let http_server = match &settings.api {
-        Some(address) => Some(HttpServer::start(&env, &api, address, additions.certificate.clone()).await?),
+        Some(address) => Some(HttpServer::start(&env, &api, address, settings.certificate.clone()).await?),
         None => None,
     };
     let _dropped_lines = tasks::spawn(crate::observe::log::report(env.clone(), api.faults().clone()));
@@ -170,7 +158,7 @@ async fn run_process(
         Box::pin(joiner.join(broker, &api)).await.inspect(|(_, plane)| store_metrics.joined(plane))
     };
     let result = tokio::select! {
-        result = Box::pin(run_node(&env, (settings, additions), seed, &api, join, started, stop)) => result,
+        result = Box::pin(run_node(&env, settings, seed, &api, join, started, stop)) => result,
         never = pulse::run(&env, || api.stall_lag()) => match never {},
     };
 
@@ -183,7 +171,7 @@ async fn run_process(
 /// Boots a node, serves, and stops it. The simulation enters here, with a `join` that opens a simulated store.
 pub(crate) async fn run_node(
     env: &Env,
-    settings: (Settings, Additions),
+    settings: Settings,
     seed: Option<Seed>,
     api: &Api,
     join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
@@ -213,8 +201,8 @@ fn new_api(env: &Env, settings: &Settings) -> Api {
     Api::new(env.clone(), options, metrics::install())
 }
 
-fn spawn_certificate_checks(env: &Env, api: &Api, additions: &Additions) -> Task<()> {
-    let files = additions.certificates.clone();
+fn spawn_certificate_checks(env: &Env, api: &Api, settings: &Settings) -> Task<()> {
+    let files = settings.certificates.clone();
     let faults = api.faults().clone();
     let sources = api.sources().clone();
     tasks::spawn(api.certificates().clone().watch(env.clone(), files, faults, sources))

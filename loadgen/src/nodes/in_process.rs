@@ -5,10 +5,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use coordproto::node_file;
 use crewlet::config::{Broker, Settings};
 use crewlet::control::{Author, AuthorKind, Change, Control, Expect};
-use crewlet::seal::Keyring;
 use engine::broker::Access;
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -20,17 +18,10 @@ use crate::harness::target::Unavailable;
 /// The settings of a node without an API. Its database is in `dir`.
 pub(crate) fn settings(number: usize, access: &Access, lease_ttl: Duration, dir: &Path) -> Settings {
     let node = format!("n{number:03}");
-    Settings {
-        about: node_file::Node::default(),
-        broker: Broker::External(access.clone()),
-        replicas: None,
-        lease_ttl,
-        store: dir.join(&node),
-        keyring: Keyring::default(),
-        api: None,
-        log: None,
-        node,
-    }
+    let database = dir.join(&node);
+    let mut settings = Settings::new(node, Broker::External(access.clone()), database);
+    settings.lease_ttl = lease_ttl;
+    settings
 }
 
 /// Starts the nodes, does `work` when all of them serve, and stops them in the phase `drain`. `None` if the run ended before

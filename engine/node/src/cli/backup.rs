@@ -120,8 +120,9 @@ pub(crate) async fn restore(RestoreArgs { dir, cold, connection }: RestoreArgs) 
 
 /// Leaves the note that makes a node set the floors.
 fn note(file: Option<&Path>, connection: &Connection) -> CommandResult<Exit> {
-    let (settings, additions) = config::load_all(file).map_err(|error| usage(&error.to_string()))?;
-    additions.warn();
+    let settings =
+        config::Settings::load(file, &config::process_variable).map_err(|error| usage(&error.to_string()))?;
+    settings.warn();
     let note = cold::note_of(&settings.store);
     cold::write_note(&settings.store, Env::system().wall())?;
     print(connection.output, &Answer::from(json!({"note": note.to_string_lossy()})), |_| {

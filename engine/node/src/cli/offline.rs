@@ -13,6 +13,7 @@ use super::client::{CommandResult, DEFAULT_API, usage};
 use super::document::Document;
 use super::exit::Exit;
 use super::output::{Output, cell, print, tell};
+use crate::config::{Settings, process_variable};
 use crate::control::{ActivateError, Author, AuthorKind, Offline, SecretError};
 use crate::local::{Fault, Local, LocalError};
 
@@ -79,15 +80,15 @@ impl Stopped {
 
     /// Opens the database, unless a node holds it.
     pub(crate) async fn find(&self) -> CommandResult<Found> {
-        let loaded = crate::config::load_all(self.node_file.as_deref());
-        let (settings, additions) = loaded.map_err(|error| usage(&error.to_string()))?;
-        additions.warn();
+        let loaded = Settings::load(self.node_file.as_deref(), &process_variable);
+        let settings = loaded.map_err(|error| usage(&error.to_string()))?;
+        settings.warn();
         let env = Env::system();
         let path = settings.store;
         let local = match Local::open(&path, env.clone()).await {
             Ok(local) => local,
             Err(error) if matches!(error.fault, Fault::InUse { .. }) => {
-                let api = settings.api.map(|api| address(&api.host, api.port, additions.certificate.is_some()));
+                let api = settings.api.map(|api| address(&api.host, api.port, settings.certificate.is_some()));
                 return Ok(Found::Running { error, api });
             }
             Err(error) => {

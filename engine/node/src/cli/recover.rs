@@ -32,7 +32,8 @@ pub(crate) struct Args {
 
 /// Runs the command.
 pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
-    let (settings, _) = config::load_all(Some(&file)).map_err(|error| usage(&error.to_string()))?;
+    let settings =
+        config::Settings::load(Some(&file), &config::process_variable).map_err(|error| usage(&error.to_string()))?;
     let Broker::Embedded(broker) = settings.broker else { return Err(usage("this node runs no broker of its own")) };
     let env = Env::system();
     let survivor = Survivor::find(&broker, &env).await.map_err(failed)?;

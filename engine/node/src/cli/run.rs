@@ -17,7 +17,7 @@ use tokio::sync::oneshot;
 
 use super::signals::Interrupts;
 use super::{USAGE, start_log};
-use crate::config::{self, Api, JoinFlags, Reloads};
+use crate::config::{self, Api, JoinFlags, Reloads, Settings};
 use crate::control::document::{Format, Kind, TEXT_BYTES_MAX};
 use crate::control::{ActivateError, BootError, Control, Seed};
 use crate::observe::log;
@@ -101,10 +101,11 @@ impl Args {
             return;
         }
         self.choose_log_format();
-        match config::load_to_run(self.file.as_deref(), &self.join_flags()) {
-            Ok((settings, additions)) => {
-                let _reported = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER), false);
-                run::supervised::release(env, settings, &additions.joining, process).await;
+        match Settings::load_to_run(self.file.as_deref(), &self.join_flags()) {
+            Ok(settings) => {
+                let _reported = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER));
+                let joining = settings.joining.clone();
+                run::supervised::release(env, settings, &joining, process).await;
             }
             Err(error) => log::say(&format!("crewlet run: the leases of {process} end by their TTL: {error}")),
         }
@@ -144,7 +145,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     if args.file.is_none() && !joins && has_variable {
         return usage(&"CREWLET_JOIN_CREDENTIAL is set, but neither CREWLET_JOIN nor --join names the members");
     }
-    let (mut settings, mut additions) = match config::load_to_run(args.file.as_deref(), &flags) {
+    let mut settings = match Settings::load_to_run(args.file.as_deref(), &flags) {
         Ok(loaded) => loaded,
         Err(error) => return usage(&error),
     };
@@ -156,14 +157,14 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         settings.about.roles = args.roles;
     }
     // The file may be a pipe, which only the settings have read.
-    if additions.json_log {
+    if settings.json_log {
         log::use_json(&settings.node);
     }
-    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER), true) {
+    if let Err(exit) = start_log(settings.log.as_deref().unwrap_or(log::NODE_FILTER)) {
         return exit;
     }
-    additions.warn();
-    let has_tls = additions.certificate.is_some();
+    settings.warn();
+    let has_tls = settings.certificate.is_some();
     let reloads = has_tls || args.reload_on_sighup;
     let reload = || reloads.then(|| signal(SignalKind::hangup())).transpose();
     let (mut interrupts, hang_ups) = match Interrupts::listen().and_then(|interrupts| Ok((interrupts, reload()?))) {
@@ -181,7 +182,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
             return REFUSED.into();
         }
     };
-    additions.reloads =
+    settings.reloads =
         Reloads { signals: hang_ups, socket, watch_certificates: args.watch_certificates, file: args.file, flags };
     let own_token = settings.api.as_ref().map(|api| describe(&settings.node, api, has_tls));
     let started = |control: &Control| {
@@ -193,7 +194,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     let stopped = async { stopped.await.unwrap_or_default() };
     let env = Env::system();
     crate::support::test_clock::follow(&env);
-    let mut running = Box::pin(run::run_with(env, (settings, additions), seed, started, stopped));
+    let mut running = Box::pin(run::run(env, settings, seed, started, stopped));
     let ended = tokio::select! {
         ended = &mut running => ended,
         signal = interrupts.next_stop(reloads) => {

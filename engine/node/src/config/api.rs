@@ -9,21 +9,15 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
-use coordproto::input::trimmed;
 use coordproto::node_file;
 use engine::input;
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::{Api, Resolver, own_token_file};
 use crate::cluster::certificates::Files;
 use crate::http::auth::{Grant, Scope, Scopes, Tokens};
 use crate::http::tls::{BadPair, Certificate};
-
-#[derive(Deserialize)]
-struct TlsFiles {
-    certificate: String,
-    key: String,
-}
 
 impl Resolver<'_> {
     pub(super) fn api(&mut self, api: &node_file::Api) -> Api {
@@ -32,7 +26,7 @@ impl Resolver<'_> {
             let at = format!("api.auth.tokens[{index}].token");
             let text = self.secret(&at, token.token.as_ref(), token.token_file.as_deref());
             let text = self.sendable(&at, &text);
-            let grant = Grant { scopes: self.scopes(index), seats: self.token_seats(index) };
+            let grant = Grant { scopes: self.scopes(index, token), seats: self.token_seats(index, token) };
             match tokens.iter().enumerate().find(|(_, (_, other, _))| *other == text) {
                 Some((first, (.., others))) if *others != grant => {
                     self.refuse(at, format!("the same as api.auth.tokens[{first}], which has other scopes or seats"));
@@ -44,7 +38,6 @@ impl Resolver<'_> {
             }
             tokens.push((token.id.clone(), text, grant));
         }
-        self.additions.certificate = self.certificate();
         let mut own_token = None;
         if tokens.is_empty() && self.will_start() {
             let path = own_token_file(&self.data("api.auth.tokens"));
@@ -65,7 +58,7 @@ impl Resolver<'_> {
 
     /// A token as a request carries it: HTTP drops the spaces around the value of a header.
     fn sendable(&mut self, key: &str, token: &str) -> String {
-        let sent = trimmed(token).trim_ascii();
+        let sent = token.trim_ascii();
         if sent.is_empty() || sent.contains(|letter: char| letter.is_ascii_control() && letter != '\t') {
             self.warn(key, "no request can carry this token: it is blank, or has several lines or a control character");
             return token.to_owned();
@@ -73,33 +66,29 @@ impl Resolver<'_> {
         sent.to_owned()
     }
 
-    fn scopes(&mut self, index: usize) -> Scopes {
-        let key = format!("api.auth.tokens[{index}].scopes");
-        // In YAML, `scopes:` without a value is null. It must not grant everything.
-        let is_written = self.value.pointer(&format!("/api/auth/tokens/{index}/scopes")).is_some();
-        let scopes = self.added::<Vec<Scope>>(&key).unwrap_or_default();
-        if is_written && scopes.is_empty() {
-            self.refuse(key, "at least one of read, send and operate; leave the key out for all");
+    fn scopes(&mut self, index: usize, token: &node_file::Token) -> Scopes {
+        let Some(names) = &token.scopes else { return Scopes::ALL };
+        if names.is_empty() {
+            let rule = "at least one of read, send and operate; leave the key out for all";
+            self.refuse(format!("api.auth.tokens[{index}].scopes"), rule);
         }
-        if is_written { Scopes::of(&scopes) } else { Scopes::ALL }
+        let scopes = Vec::<Scope>::deserialize(Value::from(names.clone()));
+        Scopes::of(&scopes.expect("the table of fields allows only the names of scopes"))
     }
 
-    fn token_seats(&mut self, index: usize) -> Option<Arc<BTreeSet<String>>> {
-        // As with scopes, null must not grant everything.
-        self.value.pointer(&format!("/api/auth/tokens/{index}/seats"))?;
-        let key = format!("api.auth.tokens[{index}].seats");
-        let seats: BTreeSet<String> = self.added(&key).unwrap_or_default();
+    fn token_seats(&mut self, index: usize, token: &node_file::Token) -> Option<Arc<BTreeSet<String>>> {
+        let seats = token.seats.clone()?;
         if seats.is_empty() {
-            self.refuse(key, "at least one handle; leave the key out for the whole fleet");
+            let rule = "at least one handle; leave the key out for the whole fleet";
+            self.refuse(format!("api.auth.tokens[{index}].seats"), rule);
         }
         Some(Arc::new(seats))
     }
 
-    fn certificate(&mut self) -> Option<Certificate> {
-        let files: TlsFiles = self.added("api.tls")?;
-        let chain = self.base.join(files.certificate);
-        let read = Certificate::read(chain.clone(), self.base.join(files.key));
-        self.additions.certificates.extend(read.iter().map(|_| Files::Api(chain.clone())));
+    pub(super) fn certificate(&mut self, files: &node_file::ApiTls) -> Option<Certificate> {
+        let chain = self.base.join(&files.certificate);
+        let read = Certificate::read(chain.clone(), self.base.join(&files.key));
+        self.certificates.extend(read.iter().map(|_| Files::Api(chain.clone())));
         let report = |error: BadPair| match error.is_missing() {
             true => self.lack(error.setting, error.to_string()),
             false => self.refuse(error.setting, error.to_string()),

@@ -9,7 +9,6 @@ use coordproto::node_file;
 use engine::broker::{ClusterSettings, RouteTls, Secret};
 
 use super::Resolver;
-use super::references::Spellings;
 
 /// The port of the brokers' routes.
 const ROUTES_PORT: u16 = 6222;
@@ -21,7 +20,13 @@ impl Resolver<'_> {
         node: &str,
         replicas: Option<u8>,
     ) -> ClusterSettings {
-        let secret = self.cluster_secret(cluster);
+        let secret = self.secret("stream.cluster.secret", cluster.secret.as_ref(), cluster.secret_file.as_deref());
+        let previous = self.optional_secret(
+            "stream.cluster.previous_secret",
+            cluster.previous_secret.as_ref(),
+            cluster.previous_secret_file.as_deref(),
+        );
+        self.joining.previous_secret = previous.filter(|previous| *previous != secret).map(Secret::new);
         let is_slip = |peer: &&String| peer.eq_ignore_ascii_case(node) && !cluster.peers.contains_key(node);
         if let Some(peer) = cluster.peers.keys().find(is_slip) {
             let rule = format!(
@@ -29,7 +34,7 @@ impl Resolver<'_> {
             );
             self.warn("stream.cluster.peers", rule);
         }
-        self.clients(cluster.peers.contains_key(node));
+        self.clients(cluster, node);
         let members = cluster.peers.len();
         if let Some(replicas) = replicas.filter(|replicas| usize::from(*replicas) > members) {
             self.refuse(
@@ -49,30 +54,6 @@ impl Resolver<'_> {
                 ca: self.base.join(&tls.ca),
             }),
         }
-    }
-
-    /// The cluster's secret. Release 0.1.0 kept a byte order mark and a variable's line end, so that spelling counts as a
-    /// previous secret: an upgrade is then a rotation.
-    fn cluster_secret(&mut self, cluster: &node_file::Cluster) -> String {
-        const KEY: &str = "stream.cluster.secret";
-        let spellings = self.spellings(KEY, cluster.secret.as_ref(), cluster.secret_file.as_deref());
-        let needs_every_byte = spellings.needs_every_byte();
-        let Spellings { mut clean, released } = spellings;
-        let key = if cluster.secret.is_some() { KEY.to_owned() } else { format!("{KEY}_file") };
-        if needs_every_byte {
-            let rule = "its line end or byte order mark stays a part of it, because the rest is too short; rotate it";
-            self.warn(key, rule);
-            clean.clone_from(&released);
-        } else if clean != released {
-            let rule = "its line end or byte order mark is dropped. The broker also dials with the exact bytes, for nodes \
-                        of release 0.1.0. Save it without them once no such node is left";
-            self.warn(key, rule);
-        }
-        let earlier = self.earlier_secret("stream.cluster.previous_secret").into_iter().chain([released]);
-        self.earlier_secrets = earlier.filter(|earlier| *earlier != clean).map(Secret::new).collect();
-        self.earlier_secrets.dedup();
-        self.additions.joining.previous_secret = self.earlier_secrets.first().cloned();
-        clean
     }
 }
 

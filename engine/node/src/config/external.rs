@@ -2,48 +2,29 @@
 //!
 //! Uses [`engine::broker::Access`]. Tests: `engine/node/tests/node/external.rs`.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
 
 use coordproto::answer::BadArgument;
 use coordproto::company::Template;
-use coordproto::node_file::{Stream, StreamKind};
+use coordproto::node_file::{NatsAuth, NatsTls, Stream, StreamKind};
 use engine::broker::{Access, ClientCertificate, Secret, Tls};
-use serde::Deserialize;
 
 use super::{Broker, Resolver};
 use crate::cluster::certificates::Files;
 
-/// The keys below `stream` that only an external NATS has.
-const KEYS: [&str; 5] = ["auth", "tls", "domain", "prefix", "bucket_mib"];
-
-#[derive(Default, Deserialize)]
-struct Login {
-    user: Option<String>,
-    password: Option<Template>,
-    password_file: Option<String>,
-    token: Option<Template>,
-    token_file: Option<String>,
-    nkey_seed: Option<Template>,
-    nkey_seed_file: Option<String>,
-    credentials_file: Option<String>,
-}
-
-#[derive(Default, Deserialize)]
-struct TlsFiles {
-    ca: Option<String>,
-    certificate: Option<String>,
-    key: Option<String>,
-    handshake_first: Option<bool>,
-}
-
 impl Resolver<'_> {
     /// Refuses the keys of an external NATS beside another broker, where they would do nothing.
     pub(super) fn only_for_external(&mut self, stream: &Stream) {
-        for key in KEYS.iter().filter(|_| stream.kind != StreamKind::Nats) {
-            if !self.value["stream"][key].is_null() {
-                self.refuse(format!("stream.{key}"), "only for stream.type nats");
+        for (key, is_written) in [
+            ("stream.auth", stream.auth.is_some()),
+            ("stream.tls", stream.tls.is_some()),
+            ("stream.domain", stream.domain.is_some()),
+            ("stream.prefix", stream.prefix.is_some()),
+            ("stream.bucket_mib", stream.bucket_mib.is_some()),
+        ] {
+            if is_written && stream.kind != StreamKind::Nats {
+                self.refuse(key, "only for stream.type nats");
             }
         }
     }
@@ -51,9 +32,9 @@ impl Resolver<'_> {
     pub(super) fn external(&mut self, stream: &Stream) -> Broker {
         let keys = (0..).map(|index| format!("stream.urls[{index}]"));
         let urls: Vec<_> = keys.zip(&stream.urls).map(|(key, url)| self.secret(&key, Some(url), None)).collect();
-        let login: Login = self.added("stream.auth").unwrap_or_default();
+        let login = stream.auth.clone().unwrap_or_default();
         let credentials = self.readable("stream.auth.credentials_file", login.credentials_file.as_deref());
-        let (tls, handshake_first) = self.nats_tls();
+        let (tls, handshake_first) = stream.tls.as_ref().map(|files| self.nats_tls(files)).unwrap_or_default();
         let mut access = match Access::external(&urls.join(","), credentials, tls) {
             Ok(access) if handshake_first => access.with_tls_first(),
             Ok(access) => access,
@@ -63,21 +44,21 @@ impl Resolver<'_> {
             }
         };
         self.log_in(&mut access, &login);
-        if let Some(domain) = self.added::<String>("stream.domain") {
-            self.change(&mut access, "stream.domain", |access| access.with_domain(&domain));
+        if let Some(domain) = &stream.domain {
+            self.change(&mut access, "stream.domain", |access| access.with_domain(domain));
         }
-        if let Some(prefix) = self.added::<String>("stream.prefix") {
-            self.change(&mut access, "stream.prefix", |access| access.with_prefix(&prefix));
+        if let Some(prefix) = &stream.prefix {
+            self.change(&mut access, "stream.prefix", |access| access.with_prefix(prefix));
         }
-        for (name, mib) in self.added::<BTreeMap<String, u64>>("stream.bucket_mib").unwrap_or_default() {
+        for (name, mib) in stream.bucket_mib.iter().flatten() {
             let key = format!("stream.bucket_mib.{name}");
-            let slot = (name != "default").then_some(&*name);
+            let slot = (name != "default").then_some(name.as_str());
             self.change(&mut access, &key, |access| access.with_bucket_bytes(slot, mib << 20));
         }
         Broker::External(access)
     }
 
-    fn log_in(&mut self, access: &mut Access, login: &Login) {
+    fn log_in(&mut self, access: &mut Access, login: &NatsAuth) {
         let has_password = login.password.is_some() || login.password_file.is_some();
         match (&login.user, self.login_secret("password", login.password.as_ref(), login.password_file.as_deref())) {
             (Some(user), Some(password)) => {
@@ -99,20 +80,12 @@ impl Resolver<'_> {
 
     /// A secret of `stream.auth`. `None` if it is absent, or given twice.
     fn login_secret(&mut self, name: &str, text: Option<&Template>, file: Option<&str>) -> Option<Secret> {
-        let key = format!("stream.auth.{name}");
-        match (text, file) {
-            (None, None) => None,
-            (Some(_), Some(_)) => {
-                self.refuse(format!("{key}_file"), format!("{name} is there too; leave one out"));
-                None
-            }
-            _ => Some(Secret::new(self.secret(&key, text, file))),
-        }
+        self.optional_secret(&format!("stream.auth.{name}"), text, file).map(Secret::new)
     }
 
-    fn nats_tls(&mut self) -> (Tls, bool) {
-        let Some(files) = self.added::<TlsFiles>("stream.tls") else { return (Tls::default(), false) };
-        let handshake_first = files.handshake_first == Some(true);
+    /// The files, and whether TLS starts before the server's greeting.
+    fn nats_tls(&mut self, files: &NatsTls) -> (Tls, bool) {
+        let handshake_first = files.handshake_first;
         if files.ca.is_none() && files.certificate.is_none() && files.key.is_none() && !handshake_first {
             self.refuse(
                 "stream.tls",
@@ -128,7 +101,7 @@ impl Resolver<'_> {
         }
         let client = certificate.zip(key).map(|(certificate, key)| ClientCertificate { certificate, key });
         let tls = Tls { ca, client };
-        self.additions.certificates.push(Files::External(tls.clone()));
+        self.certificates.push(Files::External(tls.clone()));
         (tls, handshake_first)
     }
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 
 use coordproto::company::Template;
-use coordproto::node_file::NodeFile;
+use coordproto::node_file::{Clients, Cluster, Join, NodeFile};
 use coordproto::presence::transient_id;
 use engine::broker::{Access, JoinCredential};
 use engine::env::Env;
@@ -19,8 +19,6 @@ use crate::cluster::custody;
 
 /// The variable with the credential of a client node whose file has none.
 const CREDENTIAL: &str = "CREWLET_JOIN_CREDENTIAL";
-
-const CLIENT_PORT: u16 = 4222;
 
 /// What the members decide for a client node.
 const OF_MEMBERS: [&str; 6] =
@@ -49,20 +47,6 @@ impl JoinFlags {
             join.as_object_mut().into_iter().for_each(|join| drop(join.remove("credential")));
         }
     }
-}
-
-#[derive(Deserialize)]
-struct Join {
-    members: Vec<String>,
-    credential: Option<Template>,
-    credential_file: Option<String>,
-}
-
-/// The table of fields allows only a whole number as the port, also in the form 4222.0.
-#[derive(Deserialize)]
-struct Clients {
-    port: Option<f64>,
-    credentials_file: String,
 }
 
 /// The id of a client node that was given none. A reload reads the same one.
@@ -94,13 +78,13 @@ impl Resolver<'_> {
     }
 
     /// The members that a client node dials.
-    pub(super) fn join(&mut self) -> Option<Broker> {
+    pub(super) fn join(&mut self, join: &Join) -> Option<Broker> {
         for key in OF_MEMBERS {
             if self.has(key) {
                 self.refuse(key, "not for a client node; remove it, or else stream.join, --join and CREWLET_JOIN");
             }
         }
-        let Join { members, credential, credential_file } = self.added("stream.join")?;
+        let Join { members, credential, credential_file } = join.clone();
         let key = "stream.join.credential";
         if credential.is_some() && credential_file.is_some() {
             self.refuse(format!("{key}_file"), "credential is there too; leave one out");
@@ -124,25 +108,22 @@ impl Resolver<'_> {
     }
 
     /// Lets a member listen for client nodes.
-    pub(super) fn clients(&mut self, is_member: bool) {
+    pub(super) fn clients(&mut self, cluster: &Cluster, node: &str) {
         let key = "stream.cluster.clients";
-        let Some(Clients { port, credentials_file }) = self.added(key) else { return };
-        if !is_member {
+        let Some(Clients { port, credentials_file }) = &cluster.clients else { return };
+        if !cluster.peers.contains_key(node) {
             return self.warn(key, "no effect, because this node is no member");
         }
-        if !self.has("stream.cluster.tls") {
+        if cluster.tls.is_none() {
             self.refuse(key, "it needs stream.cluster.tls, because client nodes connect only with TLS");
         }
-        if self.value["secrets"]["keep_old_format"] == true {
-            self.refuse(key, "not beside secrets.keep_old_format, because client nodes get their keys from the store");
-        }
-        let path = self.base.join(&credentials_file);
+        let path = self.base.join(credentials_file);
         match read_credentials(&path) {
-            Ok(credentials) => self.additions.joining.join_credentials = credentials,
+            Ok(credentials) => self.joining.join_credentials = credentials,
             Err(why) if path.exists() => self.unusable(format!("{CREDENTIALS_FILE} = {credentials_file:?}"), why),
             Err(why) => self.lack(format!("{CREDENTIALS_FILE} = {credentials_file:?}"), why),
         }
-        self.additions.joining.client_port = Some(port.map_or(CLIENT_PORT, |port| port as u16));
-        self.additions.certificates.push(Files::JoinCredentials(path));
+        self.joining.client_port = Some(*port);
+        self.certificates.push(Files::JoinCredentials(path));
     }
 }

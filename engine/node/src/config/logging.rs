@@ -1,28 +1,19 @@
-//! Reads `logging.format`. Tests: `engine/node/tests/node/metrics/log.rs`.
+//! Reads `logging.format` before the other settings. Tests: `engine/node/tests/node/metrics/log.rs`.
 
 use std::path::{Path, PathBuf};
 
 use coordproto::node_file;
-use engine::input;
 use serde_json::Value;
 
-use super::{JoinFlags, Resolver, read};
-
-const JSON: &str = "json";
+use super::{JoinFlags, Resolver, process_variable, read};
 
 /// The node's id, if its file asks for a log in JSON. Other mistakes do not count here, so that the log can name them as JSON.
 pub(crate) fn json_log(file: &Path, flags: &JoinFlags) -> Option<String> {
     // A pipe can be read only once. The settings read it, and also name each mistake of the syntax.
     let mut value = file.is_file().then(|| read(file))?.ok()?.value;
-    let mut resolver = Resolver::new(Value::Null, PathBuf::new(), &input::exact_variable, true);
+    let mut resolver = Resolver::new(Value::Null, PathBuf::new(), &process_variable, true);
     node_file::prepare(&mut value, &mut |written| resolver.expand(written));
     flags.apply(&mut value);
     resolver.value.clone_from(&value);
-    (value["logging"]["format"] == JSON).then(|| resolver.node_id(value["node"]["id"].as_str()))
-}
-
-impl Resolver<'_> {
-    pub(super) fn log_format(&mut self) {
-        self.additions.json_log = self.added::<String>("logging.format").is_some_and(|format| format == JSON);
-    }
+    (value["logging"]["format"] == "json").then(|| resolver.node_id(value["node"]["id"].as_str()))
 }

@@ -10,7 +10,7 @@ use coordproto::company::Problem;
 use coordproto::node_file::NodeFile;
 use serde_json::{Map, Value};
 
-use super::{Broker, Resolver, Settings};
+use super::{Broker, Resolver, Settings, process_variable};
 
 /// What a check has found.
 pub(crate) struct Checked {
@@ -23,12 +23,12 @@ pub(crate) struct Checked {
 /// Checks the value of a node file. It makes no directory, token or key. Relative paths begin at the directory of `file`.
 pub(crate) fn check(value: &Value, file: Option<&Path>) -> Checked {
     let base = file.and_then(Path::parent).map(Path::to_owned).unwrap_or_default();
-    let mut resolver = Resolver::new(value.clone(), base, &engine::input::exact_variable, true);
+    let mut resolver = Resolver::new(value.clone(), base, &process_variable, true);
     resolver.resolve();
-    let Resolver { problems, lacks, additions, .. } = resolver;
+    let Resolver { problems, lacks, warnings, .. } = resolver;
     let lacks =
         lacks.into_iter().map(|Problem { path, rule }| Problem { path, rule: format!("{rule}; the node needs it") });
-    Checked { problems: sorted(problems), warnings: sorted(additions.warnings.into_iter().chain(lacks).collect()) }
+    Checked { problems: sorted(problems), warnings: sorted(warnings.into_iter().chain(lacks).collect()) }
 }
 
 pub(super) fn sorted(mut problems: Vec<Problem>) -> Vec<Problem> {
@@ -53,7 +53,7 @@ impl Resolver<'_> {
     pub(super) fn warn(&mut self, path: impl Into<String>, rule: impl Into<String>) {
         let path = path.into();
         if !self.is_unknown(key_of(&path)) {
-            self.additions.warnings.push(Problem { path, rule: rule.into() });
+            self.warnings.push(Problem { path, rule: rule.into() });
         }
     }
 
@@ -104,11 +104,8 @@ impl Resolver<'_> {
         NodeFile::read(value).ok()
     }
 
-    /// The rules that a node meets only later, when it starts its log and its broker, and joins its fleet.
+    /// The rules that a node meets only later, when it starts its broker and joins its fleet.
     pub(super) fn check_start(&mut self, settings: &Settings) {
-        if let Some(Err(rule)) = settings.log.as_deref().map(crate::observe::log::parse) {
-            self.refuse("logging.level", rule);
-        }
         // An empty list has a warning of its own.
         let roles = &settings.about.roles;
         if !self.is_client() && !roles.is_empty() && !roles.iter().any(|role| role == "data") {

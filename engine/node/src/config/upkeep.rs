@@ -2,40 +2,31 @@
 //!
 //! Uses [`crate::cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use coordproto::node_file::Backup;
 use engine::env::Env;
-use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::{Broker, Resolver, Settings};
+use super::{Broker, Resolver};
 use crate::cluster::certificates::Files;
 use crate::duties::backups::Schedule;
 
-/// The table of fields allows only whole numbers, also in the form 7.0.
-#[derive(Deserialize)]
-struct Backup {
-    path: String,
-    every_seconds: Option<f64>,
-    keep: Option<f64>,
-}
-
 impl Resolver<'_> {
-    pub(super) fn upkeep(&mut self, settings: &Settings) {
-        self.additions.backups = self.added("backup").map(|Backup { path, every_seconds, keep }| Schedule {
-            misplaced: path.contains("://").then(|| {
-                "it looks like a URL, but backups go to a local directory of that name. Name a directory, and copy them from there".to_owned()
-            }),
-            path: self.base.join(path),
-            every: Duration::from_secs(every_seconds.map_or(86_400, |seconds| seconds as u64)),
-            keep: keep.map_or(7, |keep| keep as usize),
+    pub(super) fn backups(&mut self, Backup { path, every_seconds, keep }: Backup) -> Schedule {
+        let misplaced = path.contains("://").then(|| {
+            "it looks like a URL, but backups go to a local directory of that name. Name a directory, and copy them from there".to_owned()
         });
-        if let Some(why) = self.additions.backups.as_ref().and_then(|schedule| schedule.misplaced.clone()) {
+        if let Some(why) = &misplaced {
             self.warn("backup.path", why);
         }
-        self.certificates(settings);
+        Schedule { misplaced, path: self.base.join(path), every: Duration::from_secs(every_seconds), keep }
+    }
 
+    /// A digest of each section, without what a reload applies.
+    pub(super) fn fixed_sections(&self) -> BTreeMap<String, [u8; 32]> {
         let mut fixed = self.value.clone();
         for (section, key) in [("/api/auth", "tokens"), ("/secrets", "keys"), ("/secrets", "active_key_id")] {
             if let Some(Value::Object(section)) = fixed.pointer_mut(section) {
@@ -44,28 +35,29 @@ impl Resolver<'_> {
         }
         let sections =
             fixed.as_object().into_iter().flatten().map(|(name, section)| (name.clone(), section.to_string()));
-        self.additions.fixed =
-            sections.filter(|(_, text)| text != "{}").map(|(name, text)| (name, Sha256::digest(text).into())).collect();
+        sections.filter(|(_, text)| text != "{}").map(|(name, text)| (name, Sha256::digest(text).into())).collect()
     }
 
-    /// Warns of each certificate that cannot work or expires soon.
-    fn certificates(&mut self, Settings { node, broker, .. }: &Settings) {
+    /// The files of all certificates. Warns of each that cannot work or expires soon.
+    pub(super) fn checked_certificates(&mut self, node: &str, broker: &Broker) -> Vec<Files> {
+        let mut certificates = std::mem::take(&mut self.certificates);
         if let Broker::Embedded(broker) = broker
             && let Some(cluster) = &broker.cluster
             && let Some(tls) = cluster.tls.clone()
         {
             let host =
                 cluster.peers.get(node).and_then(|address| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])));
-            self.additions.certificates.push(Files::Routes(tls, host.map(str::to_owned)));
+            certificates.push(Files::Routes(tls, host.map(str::to_owned)));
         }
         // A missing file has its own report, and a pipe can be read only once.
-        self.additions.certificates.retain(Files::exist);
-        for one in Vec::from_iter(self.additions.certificates.iter().flat_map(Files::inspect)) {
+        certificates.retain(Files::exist);
+        for one in certificates.iter().flat_map(Files::inspect) {
             if let Some((_, why)) = one.trouble(Env::system().wall()) {
                 self.warn(one.setting, why);
             } else if let Some(doubt) = one.doubt {
                 self.warn(one.setting, doubt);
             }
         }
+        certificates
     }
 }

@@ -18,7 +18,7 @@ use super::{FleetJoiner, RunError, binding, earlier, presence, report_waiting_fo
 use crate::cluster::backup::{Site, gate};
 use crate::cluster::members::Members;
 use crate::cluster::monitor::{self, Joined, Monitor};
-use crate::config::{Additions, Broker, Settings};
+use crate::config::{Broker, Settings};
 use crate::control::Dependencies;
 use crate::duties::backups::Schedule;
 use crate::http::Api;
@@ -69,7 +69,7 @@ impl BootedNode {
 /// Boots a node. `join` opens the fleet's store, and returns it with the node's own broker.
 pub(super) async fn boot(
     env: &Env,
-    (settings, Additions { joining, local_leases, seat_ttl, backups, .. }): (Settings, Additions),
+    settings: Settings,
     api: &Api,
     join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
 ) -> Result<BootedNode, RunError> {
@@ -85,6 +85,10 @@ pub(super) async fn boot(
         lease_ttl,
         store: database_path,
         keyring,
+        joining,
+        local_leases,
+        seat_ttl,
+        backups,
         ..
     } = settings;
     let is_database_temporary = broker_settings.is_of_client_node() && database_path.as_os_str().is_empty();

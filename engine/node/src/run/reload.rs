@@ -14,7 +14,7 @@ use engine::tasks::{self, Task};
 use tokio::io::AsyncWriteExt;
 
 use crate::cluster::certificates::{Files, Inspected, read_credentials};
-use crate::config::{self, Additions, JoinFlags, Reloads, Settings};
+use crate::config::{JoinFlags, Reloads, Settings};
 use crate::http::Api;
 use crate::http::tls::Certificate;
 use crate::plane::ask::json;
@@ -53,9 +53,9 @@ struct Reloader {
 }
 
 /// Reloads until the task is dropped.
-pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut Additions) -> Task<()> {
-    let Reloads { mut signals, socket, watch_certificates, file, flags } = std::mem::take(&mut additions.reloads);
-    let mut certificates = additions.certificates.clone();
+pub(super) fn start(env: &Env, api: &Api, settings: &mut Settings) -> Task<()> {
+    let Reloads { mut signals, socket, watch_certificates, file, flags } = std::mem::take(&mut settings.reloads);
+    let mut certificates = settings.certificates.clone();
     // Only the broker's checks know the node's address. The API may share its file, so it comes last.
     certificates.sort_by_key(|files| matches!(files, Files::Api(_)));
     let reload = Arc::new(Reloader {
@@ -67,8 +67,8 @@ pub(super) fn start(env: &Env, api: &Api, settings: &Settings, additions: &mut A
         database_path: settings.store.clone(),
         lists_tokens: lists_tokens(settings),
         keyring: settings.keyring.clone(),
-        api_certificate: additions.certificate.clone(),
-        fixed: additions.fixed.clone(),
+        api_certificate: settings.certificate.clone(),
+        fixed: settings.fixed.clone(),
     });
     let mut watched = Vec::from_iter(certificates.into_iter().map(|files| {
         let digest = files.digest();
@@ -190,8 +190,8 @@ impl Reloader {
         if let Some(file) = self.file.as_deref().filter(|file| !Path::is_file(file)) {
             return Err(format!("{}: it is gone, or is a pipe", file.display()));
         }
-        let (settings, Additions { fixed, .. }) =
-            config::load_tokens_and_keys(self.file.as_deref(), &self.flags).map_err(|error| error.to_string())?;
+        let settings =
+            Settings::load_tokens_and_keys(self.file.as_deref(), &self.flags).map_err(|error| error.to_string())?;
         // A truncated file often still parses.
         let is_other_node = settings.node != self.node || settings.store != self.database_path;
         let has_lost_tokens = self.lists_tokens && !lists_tokens(&settings);
@@ -205,6 +205,7 @@ impl Reloader {
                 "a client node needs a restart for a new join credential. It has reloaded its tokens".to_owned()
             );
         }
+        let fixed = settings.fixed;
         let changed = BTreeSet::from_iter(
             fixed.keys().chain(self.fixed.keys()).filter(|name| fixed.get(*name) != self.fixed.get(*name)),
         );

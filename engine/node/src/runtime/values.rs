@@ -92,7 +92,7 @@ impl Values {
 
 /// The [`Environment`] of this process. [`Values::missing`] names a variable that is not UTF-8.
 pub(crate) fn of_process(name: &str) -> Option<String> {
-    engine::input::exact_variable(name).ok().flatten()
+    std::env::var(name).ok()
 }
 
 /// The secret that an operator means by these bytes.
@@ -175,7 +175,7 @@ mod tests {
         );
     }
 
-    /// Variables from a file with CRLF, and secrets that release 0.1.0 stored from such files.
+    /// Variables from a file with CRLF, and secrets that were stored exactly from such files.
     #[test]
     fn variable_loses_its_line_end_and_stored_secret_is_named() {
         let stored = [("CR", "k\r"), ("BOM", "\u{feff}k"), ("LF", "k\n"), ("PEM", "a\nb\n"), ("UNUSED", "k\r")];

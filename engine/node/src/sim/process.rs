@@ -19,7 +19,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::runtime::{Builder, Runtime};
 
 use super::world::World;
-use crate::config::{self, Additions, Broker, Settings};
+use crate::config::{self, Broker, Settings};
 use crate::http::auth::Tokens;
 use crate::http::{self, Api};
 use crate::plane::Plane;
@@ -79,21 +79,16 @@ impl Process {
         let options =
             http::Options { node: node.clone(), tokens: tokens.clone(), anonymous_read: false, ingress: true };
         let api = Api::new(env.clone(), options, None);
-        let settings = Settings {
-            node: node.clone(),
-            about: Default::default(),
-            broker: Broker::External(Access::external("nats://brokers.invalid", None, Tls::default()).unwrap()),
-            replicas: Some(plan.replicas),
-            lease_ttl: plan.ttl,
-            store: world.dir.path().join(&node),
-            keyring: world.keyring(),
-            api: Some(config::Api { host: String::new(), port: 0, tokens, anonymous_read: false, own_token: None }),
-            log: None,
-        };
+        let broker = Broker::External(Access::external("nats://brokers.invalid", None, Tls::default()).unwrap());
+        let mut settings = Settings::new(node.clone(), broker, world.dir.path().join(&node));
+        settings.replicas = Some(plan.replicas);
+        settings.lease_ttl = plan.ttl;
+        settings.seat_ttl = plan.seat_ttl.filter(|(_, from)| number >= *from).map(|(ttl, _)| ttl);
+        settings.keyring = world.keyring();
+        settings.api =
+            Some(config::Api { host: String::new(), port: 0, tokens, anonymous_read: false, own_token: None });
         let (prefix, replicas, lease_ttl) = ("crewlet".to_owned(), plan.replicas, plan.ttl);
         let options = coordination::Options { node: Some(node), prefix, replicas, lease_ttl };
-        let mut additions = Additions::default();
-        additions.seat_ttl = plan.seat_ttl.filter(|(_, from)| number >= *from).map(|(ttl, _)| ttl);
         let (own, store, router) = (env.clone(), link.clone(), api.router());
         life.begin(async move {
             let join = async |fleet: &FleetJoiner<'_>, _| {
@@ -104,7 +99,7 @@ impl Process {
                 super::programs::start(&own, &joined);
                 Ok((None, Plane::Test(joined)))
             };
-            Box::pin(run::run_node(&own, (settings, additions), None, &api, join, |_| {}, std::future::pending())).await
+            Box::pin(run::run_node(&own, settings, None, &api, join, |_| {}, std::future::pending())).await
         });
         drop(inside);
         let (reached, (woke, drains, seats, kept)) = (world.now().into(), Default::default());

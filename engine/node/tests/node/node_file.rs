@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use crewlet::config::{self, Broker, Settings};
+use crewlet::config::{Broker, Settings};
 use tempfile::TempDir;
 
 struct Files {
@@ -24,11 +24,11 @@ impl Files {
     fn load(&self, name: Option<&str>) -> Result<Settings, String> {
         let file = name.map(|name| self.dir.path().join(name));
         let variables = |name: &str| match name {
-            "HOME" => Some(self.dir.path().display().to_string()),
-            "KEY" => Some("hush".to_owned()),
+            "HOME" => Some(self.dir.path().into()),
+            "KEY" => Some("hush".into()),
             _ => None,
         };
-        config::load(file.as_deref(), &variables)
+        Settings::load(file.as_deref(), &variables)
             .map_err(|error| error.to_string().replace(&format!("{}/", self.dir.path().display()), ""))
     }
 }
@@ -106,7 +106,7 @@ fn paths_begin_at_the_file_and_defaults_in_the_users_directory() {
     assert_eq!((&*settings.node, &*broker.name), ("n1", "n1"));
     let settings = files.load(None).unwrap();
     assert!(settings.store.starts_with(home) && settings.node == "node-0");
-    let Err(homeless) = config::load(None, &|_| None) else { panic!("there is no place for data") };
+    let Err(homeless) = Settings::load(None, &|_| None) else { panic!("there is no place for data") };
     assert!(homeless.to_string().contains("store.path: missing, and neither XDG_DATA_HOME nor HOME"), "{homeless}");
 }
 
@@ -143,15 +143,16 @@ fn default_store_dir_is_the_one_that_has_the_nodes_records() {
     let (local, moved) = ("coordination.type = 'local'\n", "store.path = 'node.db'\n");
     let (both, own, shared) = (format!("{local}{moved}"), "node.db.broker", "data/crewlet/broker");
     for (toml, existing, want) in [
-        (&*both, &[shared][..], own),
-        (&both, &["format-2/node.db", shared], own),
-        (&both, &["format-3/node.db", shared], shared),
-        (&both, &["format-3/node.db.key", shared], shared),
-        (&both, &["format-3/node.db"], own),
-        (&both, &["format-3/node.db", own, shared], own),
-        (moved, &[own, shared], own),
-        (moved, &[], shared),
-        (local, &[], shared),
+        (&*both, &[shared][..], Some(own)),
+        (&both, &["format-2/node.db", shared], None),
+        (&both, &["format-3/node.db", shared], None),
+        (&both, &["format-3/node.db.key", shared], None),
+        (&format!("{both}stream.store_dir = '{shared}'\n"), &["format-3/node.db", shared], Some(shared)),
+        (&both, &["format-3/node.db"], Some(own)),
+        (&both, &["format-3/node.db", own, shared], Some(own)),
+        (moved, &[own, shared], Some(own)),
+        (moved, &[], Some(shared)),
+        (local, &[], Some(shared)),
     ] {
         let files = Files::new();
         let path = |name: &str| files.dir.path().join(name);
@@ -164,9 +165,15 @@ fn default_store_dir_is_the_one_that_has_the_nodes_records() {
             }
         }
         files.write("node.toml", toml);
-        let variables = |name: &str| (name == "XDG_DATA_HOME").then(|| path("data").display().to_string());
-        let settings = config::load(Some(&path("node.toml")), &variables).unwrap();
-        let Broker::Embedded(broker) = settings.broker else { panic!("{toml}: no broker") };
+        let variables = |name: &str| (name == "XDG_DATA_HOME").then(|| path("data").into());
+        let loaded = Settings::load(Some(&path("node.toml")), &variables);
+        let Some(want) = want else {
+            let told = loaded.map(drop).unwrap_err().to_string();
+            assert!(told.contains("stream.store_dir: the node's data may be in") && told.contains(shared), "{told}");
+            assert!(!path(own).exists(), "a refusal must not record a choice");
+            continue;
+        };
+        let Broker::Embedded(broker) = loaded.unwrap().broker else { panic!("{toml}: no broker") };
         assert_eq!((broker.directory, path(own).exists()), (Some(path(want)), want == own), "{toml} with {existing:?}");
     }
 }

@@ -10,7 +10,7 @@ mod spellings;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crewlet::config::{self, Settings};
+use crewlet::config::Settings;
 use kit::{run, text};
 use tempfile::TempDir;
 
@@ -71,9 +71,8 @@ impl Files {
     fn load(&self, name: &str, bytes: impl AsRef<[u8]>, variables: &[(&str, &str)]) -> Result<Settings, String> {
         let home = self.path("home");
         let variables = [variables, &[("HOME", text(&home))]].concat();
-        let variable =
-            |name: &str| variables.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).to_owned());
-        config::load(Some(&self.write(name, bytes)), &variable).map_err(|error| self.shorten(&error.to_string()))
+        let variable = |name: &str| variables.iter().find(|(set, _)| *set == name).map(|(_, value)| (*value).into());
+        Settings::load(Some(&self.write(name, bytes)), &variable).map_err(|error| self.shorten(&error.to_string()))
     }
 
     /// Writes `node.toml`, and runs `crewlet check` on it.

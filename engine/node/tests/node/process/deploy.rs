@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crewlet::config::{self, Broker};
+use crewlet::config::{Broker, Settings};
 
 use super::*;
 
@@ -112,17 +112,11 @@ fn node_file_of_the_stateful_set_names_its_pods_and_ports() {
         assert!(warnings.is_empty(), "{pod}: {warnings:?}");
     }
 
-    // `config::load` accepts only the keys of release 0.1.0.
-    let mut keys = node_file("crewlet");
-    let take = |table: &mut Value, key: &str| table.as_object_mut().unwrap().remove(key).expect(key);
-    let backup = take(&mut keys, "backup");
-    assert_eq!(take(&mut keys["stream"]["cluster"], "clients")["port"], port("clients"));
-    take(&mut keys["stream"]["cluster"], "tls");
-    take(&mut keys["api"], "tls");
-    let file = dir.path().join("node.json");
-    fs::write(&file, keys.to_string()).unwrap();
-    let variables = |variable: &str| (variable == "CREWLET_NODE_ID").then(|| pods[2].clone());
-    let settings = config::load(Some(&file), &variables).unwrap();
+    let keys = node_file("crewlet");
+    let backup = &keys["backup"];
+    assert_eq!(keys["stream"]["cluster"]["clients"]["port"], port("clients"));
+    let variables = |variable: &str| (variable == "CREWLET_NODE_ID").then(|| pods[2].clone().into());
+    let settings = Settings::load(Some(&dir.path().join("node.toml")), &variables).unwrap();
 
     let Broker::Embedded(broker) = settings.broker else { panic!("each pod has a broker") };
     let (cluster, domain) = (broker.cluster.unwrap(), set["spec"]["serviceName"].as_str().unwrap());

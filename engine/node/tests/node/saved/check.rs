@@ -45,7 +45,7 @@ async fn mistakes_of_every_step_are_problems_with_their_place() {
 /// An unknown key beside a wrong log filter, a short key, and three replicas on a lone broker.
 #[tokio::test]
 async fn mistake_in_one_section_hides_none_in_the_others() {
-    let toml = "node.zone = 'a'\nlogging.level = 'engine=loud'\nsecrets.keys = [{id = 'k', material = 'hush'}]\n\
+    let toml = "node.zone = 'a'\nlogging.level = 'verbose'\nsecrets.keys = [{id = 'k', material = 'hush'}]\n\
                 stream.replicas = 3\n";
     let (exit, output) = Files::new().check(toml, &[]).await;
     let places: Vec<_> = output.lines().map(|line| line.split(": ").nth(1).unwrap()).collect();
@@ -72,7 +72,6 @@ async fn setting_without_effect_is_named() {
         |first: &str| format!("api.auth.tokens = [{{id = 'a', token = \"{first}\"}}, {{id = 'b', token = 'b'}}]");
     let secret = ("S", "a secret of the fleet");
     for (toml, variable, words) in [
-        ("logging.level = 'verbose'", secret, "logging.level: \"verbose\" is ignored; the levels are"),
         ("stream = {type = 'memory', store_dir = 'a'}", secret, "stream.store_dir: no effect with stream.type memory"),
         ("stream = {type = 'nats', urls = ['nats://a'], store_dir = 'a'}", secret, "stream.store_dir: no effect"),
         (
@@ -88,11 +87,6 @@ async fn setting_without_effect_is_named() {
         ("node.labels.x-note = 'a'", secret, "node.labels.x-note: this is a label"),
         (&cluster.replace("n3", "x-n3"), secret, "stream.cluster.peers.x-n3: this is a member"),
         (&format!("node.id = 'N1'\n{cluster}"), secret, "stream.cluster.peers: the member n1 differs"),
-        (
-            &cluster,
-            ("S", "a secret of the fleet\n"),
-            "stream.cluster.secret: its line end or byte order mark is dropped",
-        ),
         ("node.labels.zone = 'eu '", secret, "node.labels.zone: the space or line end"),
         ("node.labels.zone = '$ZONE'", secret, "node.labels.zone: taken as written"),
         ("store.path = '$HOME/node.db'", secret, "store.path: taken as written; a variable has the form ${NAME}"),

@@ -56,43 +56,35 @@ fn reference_without_a_value_is_refused_by_name_and_makes_nothing() {
     assert_eq!(fs::read_dir(files.0.path()).unwrap().count(), 1, "only the file itself");
 }
 
-/// Release 0.1.0 made the directories `${DATA}` and `~` beside the file, one whose name ends in CR, and one named `off`.
+/// The directories `${DATA}` and `~` beside the file, and one whose name ends in CR.
 #[tokio::test]
-async fn directory_under_the_literal_name_is_still_found() {
+async fn data_under_the_literal_name_stops_the_start_and_is_named() {
     let (files, toml) = (Files::new(), "store.path = '${DATA}/node.db'\nstream.store_dir = '~/broker'\n");
     let (database, data) = (files.write("${DATA}/node.db", ""), files.path("data"));
     files.write("~/broker/lock", "");
     for variables in [&[][..], &[("DATA", text(&data))]] {
-        let settings = files.load("node.toml", toml, variables).unwrap();
-        assert_eq!(
-            (settings.store.clone(), embedded(settings).directory),
-            (database.clone(), Some(files.path("~/broker")))
-        );
+        let told = refusal(files.load("node.toml", toml, variables));
+        assert!(told.contains("store.path: the node's data may be in \"${DATA}/node.db\""), "{told}");
+        assert!(told.contains("may be in \"~/broker\"") && told.contains("to \"home/broker\""), "{told}");
     }
-    files.write("data/node.db", "");
+    assert!(!data.exists() && !files.path("home").exists(), "a refused start makes nothing");
     let (exit, output) = files.check(toml, &[("DATA", text(&data))]).await;
-    assert!(exit == 0 && output.contains("uses ${DATA}/node.db, which exists under the literal name"), "{output}");
-    assert!(
-        output.contains("data/node.db exists too, and is not used") && output.contains("to home/broker"),
-        "{output}"
-    );
+    assert!(exit == 2 && output.contains("to \"data/node.db\""), "{output}");
 
+    fs::remove_dir_all(files.path("~")).unwrap();
     fs::remove_file(&database).unwrap();
     files.write("${DATA}/node.db.key", key_file());
-    let store = || files.load("node.toml", toml, &[("DATA", text(&data))]).unwrap().store;
-    assert_eq!(store(), database, "the key stays where a database was deleted");
-    fs::remove_dir_all(files.path("${DATA}")).unwrap();
-    assert_eq!(store(), files.path("data/node.db"));
+    let load = || files.load("node.toml", toml, &[("DATA", text(&data))]);
+    assert!(refusal(load()).contains("may be in"), "the key of a deleted database is data too");
+    fs::rename(files.path("${DATA}"), &data).unwrap();
+    assert_eq!(load().unwrap().keyring.key_ids(), ["k"]);
 
     let with_cr = format!("{}\r", text(&data));
-    let store = || files.load("node.toml", "api.port = 0", &[("XDG_DATA_HOME", &with_cr)]).unwrap().store;
-    assert_eq!(store(), files.path("data/crewlet/node.db"));
-    let released = files.write("data\r/crewlet/node.db", "");
-    assert_eq!(store(), released);
-
-    files.write("off/lock", "");
-    let settings = files.load("node.toml", "stream.store_dir = 'off'", &[]).unwrap();
-    assert_eq!(embedded(settings).directory, Some(files.path("off")));
+    let load = || files.load("node.toml", "api.port = 0", &[("XDG_DATA_HOME", &with_cr)]);
+    assert_eq!(load().unwrap().store, files.path("data/crewlet/node.db"));
+    files.write("data\r/crewlet/node.db", "");
+    let told = refusal(load());
+    assert!(told.contains("XDG_DATA_HOME has a newline") && told.contains("to \"data/crewlet\""), "{told}");
 }
 
 /// A cluster's secret and a key in files with CRLF, a byte order mark or UTF-16, and in variables that end in CR or LF.
@@ -118,7 +110,6 @@ fn secret_as_saved_is_the_clean_one() {
         assert_eq!(secret("secret = '${S}'", &[("S", &format!("{before}{SECRET}{after}"))]).0, SECRET);
     }
     assert_eq!(secret("secret = \"${S}\\n\"", &[("S", SECRET)]).0, format!("{SECRET}\n"), "the file's text is exact");
-    assert_eq!(secret("secret = '${S}'", &[("S", "fifteen letters\n")]).0, "fifteen letters\n", "it keeps 16 bytes");
 }
 
 /// A password whose variable ends in CR, and an id whose variable does.
@@ -166,7 +157,7 @@ fn node_file_has_a_size_limit() {
         "a"
     );
     std::os::unix::fs::symlink("/dev/zero", files.path("zero.toml")).unwrap();
-    let told = config::load(Some(&files.path("zero.toml")), &|_| None).map(drop).unwrap_err().to_string();
+    let told = Settings::load(Some(&files.path("zero.toml")), &|_| None).map(drop).unwrap_err().to_string();
     assert!(told.ends_with("zero.toml: the input is larger than the limit of 4 MiB"), "{told}");
 }
 

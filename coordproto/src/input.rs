@@ -11,13 +11,13 @@ mod number;
 mod text;
 
 pub use duration::{capped_duration, duration};
-pub use filter::{LogFilter, log_filter};
+pub use filter::log_filter;
 pub use json::json_text;
 pub use json_values::{JSON_VALUES_MAX, has_too_many_json_values, json_values};
 pub use number::{bytes, count, size};
 pub use text::{Unreadable, secret, text, trimmed, trimmed_if_one_line, value};
 
-/// Why a text is no duration, count or size, and how to write it. Of the text, it quotes only digits.
+/// Why a text is no duration, count, size or log filter, and how to write it. Of a number, it quotes only digits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{rule}")]
 #[non_exhaustive]

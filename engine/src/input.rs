@@ -53,25 +53,19 @@ pub fn value(path: impl AsRef<Path>) -> io::Result<String> {
     Ok(input::value(&read(path, VALUE_BYTES_MAX)?).map_err(invalid)?.into_owned())
 }
 
-/// The text of a PEM file, without byte order marks. A parser would skip the section after one.
+/// The bytes of a PEM file.
 ///
 /// # Errors
-/// As [`read`], with the limit [`PEM_BYTES_MAX`].
+/// As [`read`], with the limit [`PEM_BYTES_MAX`]. [`ErrorKind::InvalidData`] for a byte order mark, because PEM parsers
+/// skip the section after one in silence.
 pub fn pem(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-    Ok(pem_as_saved(path.as_ref())?.0)
-}
-
-/// As [`pem`], and whether any PEM parser reads the file itself alike.
-pub(crate) fn pem_as_saved(path: &Path) -> io::Result<(Vec<u8>, bool)> {
     let saved = read(path, PEM_BYTES_MAX)?;
+    let is_utf16 = matches!(saved[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
     // Files that were joined have a mark each.
-    let text = match input::text(&saved) {
-        Ok(text) => text.replace('\u{feff}', ""),
-        // Between the sections, comments may have any encoding.
-        Err(_) => return Ok((saved, true)),
-    };
-    let is_plain = std::str::from_utf8(&saved).is_ok_and(|saved| saved.replace("\r\n", "\n") == text);
-    Ok((text.into_bytes(), is_plain))
+    if is_utf16 || String::from_utf8_lossy(&saved).contains('\u{feff}') {
+        return Err(io::Error::new(ErrorKind::InvalidData, "it has a byte order mark; save it as UTF-8 without one"));
+    }
+    Ok(saved)
 }
 
 /// A variable of this process, [`input::trimmed`]. `None`: it is not set.
@@ -79,16 +73,8 @@ pub(crate) fn pem_as_saved(path: &Path) -> io::Result<(Vec<u8>, bool)> {
 /// # Errors
 /// [`ErrorKind::InvalidData`] for bytes that are not UTF-8. The error names the variable.
 pub fn variable(name: &str) -> io::Result<Option<String>> {
-    Ok(exact_variable(name)?.map(|text| input::trimmed(&text).to_owned()))
-}
-
-/// As [`variable`], for a caller that trims the value itself.
-///
-/// # Errors
-/// As [`variable`].
-pub fn exact_variable(name: &str) -> io::Result<Option<String>> {
     match std::env::var(name) {
-        Ok(text) => Ok(Some(text)),
+        Ok(text) => Ok(Some(input::trimmed(&text).to_owned())),
         Err(VarError::NotPresent) => Ok(None),
         Err(VarError::NotUnicode(_)) => {
             Err(io::Error::new(ErrorKind::InvalidData, format!("the variable {name} is not UTF-8; set it again")))
@@ -131,15 +117,16 @@ mod tests {
         assert_eq!(error.to_string(), "the input is larger than the limit of 1 MiB");
     }
 
-    /// Two files with a byte order mark each, joined by `cat`; and a comment in Latin-1.
+    /// A mark in the second of two files that `cat` has joined, UTF-16, and a comment in Latin-1.
     #[test]
-    fn pem_file_loses_every_mark_and_keeps_its_comments() {
+    fn pem_file_with_a_byte_order_mark_is_refused() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let read = |saved: &[u8]| std::fs::write(&file, saved).and_then(|()| pem_as_saved(file.path())).unwrap();
-        assert_eq!(read("\u{feff}a\r\n\u{feff}b\r\n".as_bytes()), (b"a\nb\n".to_vec(), false));
-        assert_eq!(read(b"a\r\n"), (b"a\n".to_vec(), true));
-        assert_eq!(read(b"# \xe9\na\n"), (b"# \xe9\na\n".to_vec(), true));
-        assert_eq!(read(&vec![b'a'; PEM_BYTES_MAX]).0.len(), PEM_BYTES_MAX);
+        let read = |saved: &[u8]| std::fs::write(&file, saved).and_then(|()| pem(&file));
+        for marked in ["a\r\n\u{feff}b\r\n".as_bytes(), b"\xff\xfea\0"] {
+            assert!(read(marked).unwrap_err().to_string().contains("byte order mark"));
+        }
+        assert_eq!(read(b"# \xe9\r\na\r\n").unwrap(), b"# \xe9\r\na\r\n");
+        assert_eq!(read(&vec![b'a'; PEM_BYTES_MAX]).unwrap().len(), PEM_BYTES_MAX);
         assert_eq!(pem("/dev/zero").unwrap_err().to_string(), "the input is larger than the limit of 8 MiB");
     }
 

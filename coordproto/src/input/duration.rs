@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Span, SpanRelativeTo};
 
-use super::{Invalid, may_be_thousands, trimmed};
+use super::{Invalid, may_be_thousands};
 
 /// Keeps sums below 2^63 nanoseconds, so that a start plus a duration cannot overflow.
 const MOST: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -33,7 +33,7 @@ pub fn capped_duration(text: &str) -> Result<Duration, Invalid> {
 }
 
 fn unbounded(text: &str) -> Result<Duration, Invalid> {
-    let text = trimmed(text).trim();
+    let text = text.trim();
     if text == "0" {
         return Ok(Duration::ZERO);
     }

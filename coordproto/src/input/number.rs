@@ -2,18 +2,16 @@
 //!
 //! The arithmetic is exact: no float is involved. Tests: in this file.
 
-use super::{Invalid, may_be_thousands, trimmed};
-
-/// Marks that separate thousands and never a fraction.
-const GROUPS: [char; 6] = [' ', '\u{a0}', '\u{202f}', '\u{2009}', '\'', '’'];
+use super::{Invalid, may_be_thousands};
 
 const COUNT: &str = "write a whole number, such as 2500, 2_500 or 2.5k";
 const SIZE: &str = "write a size in bytes, or with a unit such as kB, MB, KiB, MiB or GiB";
+const SEPARATORS: &str = "only _ separates thousands, and a point begins a fraction";
 
 /// Reads a whole number of zero or more. `k`, `M` and `G` are powers of 1,000.
 ///
 /// # Errors
-/// An ambiguous spelling such as `500.000`, a fraction, an unknown unit, or more than 64 bits.
+/// An ambiguous spelling such as `500.000`, another separator than `_`, a fraction, an unknown unit, or more than 64 bits.
 pub fn count(text: &str) -> Result<u64, Invalid> {
     let (number, unit) = split(text);
     let factor = match unit {
@@ -60,7 +58,7 @@ pub fn bytes(size: u64) -> String {
 
 /// The number, and the letters after it.
 fn split(text: &str) -> (&str, &str) {
-    let text = trimmed(text).trim();
+    let text = text.trim();
     let (number, unit) = text.split_at(text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic()).len());
     (number.trim_end(), unit)
 }
@@ -70,13 +68,20 @@ fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), Invalid>
     if number.starts_with('-') {
         return Err(Invalid::new(format!("the number is negative; {form}")));
     }
-    let number = number.strip_prefix('+').unwrap_or(number);
-    let (mantissa, exponent) = number.split_once(['e', 'E']).map_or((number, None), |(m, e)| (m, Some(e)));
-    let (whole, fraction) = parts(mantissa).ok_or_else(|| Invalid::new(form))?;
-    let is_bare = exponent.is_none() && mantissa.len() == whole.len() + 1 + fraction.len();
-    // `1000,000` is no proper grouping, but hardly a fraction either.
-    if is_bare && (may_be_thousands(&whole, fraction) || mantissa.ends_with(",000")) {
-        return Err(Invalid::ask(&whole, if mantissa.contains(',') { ',' } else { '.' }, fraction));
+    let number = number.strip_prefix('+').unwrap_or(number).replace('_', "");
+    let (mantissa, exponent) = number.split_once(['e', 'E']).map_or((&*number, None), |(m, e)| (m, Some(e)));
+    let (whole, fraction) = mantissa.split_once(['.', ',']).unwrap_or((mantissa, "0"));
+    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
+    let has_comma = mantissa.contains(',');
+    if !is_digits(whole) || !is_digits(fraction) {
+        return Err(Invalid::new(format!("{form}; {SEPARATORS}")));
+    }
+    if exponent.is_none() && may_be_thousands(whole, fraction) {
+        return Err(Invalid::ask(whole, if has_comma { ',' } else { '.' }, fraction));
+    }
+    if has_comma {
+        let rule = format!("a comma in a number is ambiguous: {SEPARATORS}");
+        return Err(Invalid { rule, ambiguous: true });
     }
     let exponent = exponent.map_or(Ok(0), str::parse::<i16>).map_err(|_| Invalid::new(form))?;
     let fraction = fraction.trim_end_matches('0');
@@ -91,30 +96,15 @@ fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), Invalid>
     product().ok_or_else(|| Invalid::new(format!("the number has too many digits; the limit is {}", u64::MAX)))
 }
 
-/// The digits before and after the decimal mark. A point or a comma that repeats separates thousands.
-fn parts(mantissa: &str) -> Option<(String, &str)> {
-    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    let (whole, fraction) = match mantissa.rfind(['.', ',']) {
-        Some(at) if !mantissa[..at].contains(&mantissa[at..=at]) => (&mantissa[..at], Some(&mantissa[at + 1..])),
-        _ => (mantissa, None),
-    };
-    let mark = whole.chars().find(|letter| !letter.is_ascii_digit()).unwrap_or('_');
-    let groups: Vec<&str> = whole.split(mark).collect();
-    let in_thousands = || groups[1..].iter().all(|group| may_be_thousands(groups[0], group));
-    let grouped = mark == '_' || ((GROUPS.contains(&mark) || matches!(mark, '.' | ',')) && in_thousands());
-    let sound = grouped && groups.iter().copied().all(is_digits) && fraction.is_none_or(is_digits);
-    sound.then(|| (groups.concat(), fraction.unwrap_or_default()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn count_is_read_in_each_spelling() {
-        let spellings = ["1500000", "+1500000", "01500000", "1_500_000", "1 500 000", "1\u{202f}500\u{202f}000"];
-        let more = ["1'500'000", "1,500,000", "1.500.000", "1,500,000.00", "1500000.0", "1500k", "1.5M", "1,5 M"];
-        for text in spellings.into_iter().chain(more).chain(["1.5e6", "1.500E+06", " 1500000\r\n"]) {
+        for text in
+            ["1500000", "+1500000", "01500000", "1_500_000", "1500000.0", "1500k", "1.5 M", "1.500E+06", " 1500000\r\n"]
+        {
             assert_eq!(count(text), Ok(1_500_000), "{text}");
         }
         assert_eq!(count("18446744073709551615"), Ok(u64::MAX));
@@ -122,8 +112,13 @@ mod tests {
 
     #[test]
     fn count_with_two_readings_is_a_question() {
-        for (text, question) in [("500.000", "is it 500000 or 500?"), ("1,500", "1500 or 1.5?"), ("2.250k", "or 2.25?")]
-        {
+        for (text, question) in [
+            ("500.000", "is it 500000 or 500?"),
+            ("1,500", "1500 or 1.5?"),
+            ("2.250k", "or 2.25?"),
+            ("1,5M", "a comma"),
+            ("2000,000", "a comma"),
+        ] {
             let error = count(text).unwrap_err();
             assert!(error.ambiguous && error.rule.contains(question), "{text}: {error}");
         }
@@ -136,8 +131,10 @@ mod tests {
             ("1.5", "fraction"),
             ("-1", "negative"),
             ("10m", "whole number"),
-            ("1 2", "whole number"),
-            ("1,2,3", "whole number"),
+            ("1 500", "only _ separates thousands"),
+            ("1'500", "only _ separates thousands"),
+            ("1,500,000", "only _ separates thousands"),
+            ("1.500.000", "only _ separates thousands"),
             ("0x10", "whole number"),
             ("18446744073709551616", "limit"),
             ("1e999", "limit"),

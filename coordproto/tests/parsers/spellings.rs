@@ -9,7 +9,7 @@ use proptest::sample::select;
 use crate::input::encodings;
 
 const MARKS: &[&str] = &["", "_", " ", "\u{a0}", "\u{202f}", "\u{2009}", "'", "’", ",", "."];
-const LINE_ENDS: &[&str] = &["\n", "\r\n", "\r"];
+const LINE_ENDS: &[&str] = &["\n", "\r\n"];
 
 /// Numbers of every length.
 fn numbers() -> impl Strategy<Value = u64> {
@@ -24,13 +24,12 @@ fn grouped(number: u64, mark: &str) -> String {
 
 /// What an editor or a shell leaves before and after a value.
 fn padding() -> impl Strategy<Value = (String, String)> {
-    ("\u{feff}?[ \t]{0,2}", "[ \t]{0,2}(\n|\r\n|\r)?")
+    ("[ \t]{0,2}", "[ \t]{0,2}(\n|\r\n|\r)?")
 }
 
-/// Each encoding with a byte order mark, and without one where the first character tells it.
+/// Each encoding with a byte order mark, and UTF-8 without one.
 fn saved(text: &str) -> impl Iterator<Item = Vec<u8>> {
-    let unmarked = if text.starts_with(|first: char| first.is_ascii()) { 5 } else { 1 };
-    encodings(&format!("\u{feff}{text}")).into_iter().chain(encodings(text).into_iter().take(unmarked))
+    encodings(&format!("\u{feff}{text}")).into_iter().chain([text.into()])
 }
 
 proptest! {
@@ -41,9 +40,7 @@ proptest! {
     ) {
         let (mut written, mut clean) = (String::new(), String::new());
         for (line, end) in &lines {
-            // A CR and the LF of an empty line are one line end.
-            let end = if line.is_empty() && written.ends_with('\r') { "\r" } else { end };
-            written.extend([line, end]);
+            written.extend([line.as_str(), end]);
             clean.extend([line, "\n"]);
         }
         for bytes in saved(&(written + &last)) {
@@ -74,33 +71,34 @@ proptest! {
     }
 
     #[test]
-    fn number_with_any_mark_is_its_value_or_a_question(
+    fn number_with_any_mark_is_its_value_or_refused(
         number in numbers(),
         mark in select(MARKS),
         (before, after) in padding(),
     ) {
         let text = format!("{before}{}{after}", grouped(number, mark));
         let has_two_readings = [",", "."].contains(&mark) && (1_000..1_000_000).contains(&number);
+        let is_plain = ["", "_"].contains(&mark) || number < 1_000;
         for read in [input::count(&text), input::size(&text)] {
-            prop_assert_eq!(read.map_err(|error| error.ambiguous), if has_two_readings { Err(true) } else { Ok(number) });
+            prop_assert_eq!(read.map_err(|error| error.ambiguous), if is_plain { Ok(number) } else { Err(has_two_readings) });
         }
     }
 
     #[test]
-    fn number_with_an_exponent_is_exact(number in numbers(), mark in "[.,]", e in "[eE]\\+?0?") {
+    fn number_with_an_exponent_is_exact(number in numbers(), e in "[eE]\\+?0?") {
         let digits = number.to_string();
-        let text = format!("{}{mark}{}0{e}{}", &digits[..1], &digits[1..], digits.len() - 1);
+        let text = format!("{}.{}0{e}{}", &digits[..1], &digits[1..], digits.len() - 1);
         prop_assert_eq!(input::count(&text), Ok(number));
     }
 
     #[test]
     fn number_with_a_unit_is_exact(
         (whole, hundredths) in (0..10_000_u64, 0..100_u64),
-        (mark, space) in ("[.,]", " ?"),
+        space in " ?",
         (power, letter) in select(&[(1, "k"), (2, "M"), (3, "G")][..]),
         (base, rest) in select(&[(1000_u64, ""), (1000, "B"), (1024, "i"), (1024, "iB")][..]),
     ) {
-        let text = format!("{whole}{mark}{hundredths:02}{space}{letter}{rest}");
+        let text = format!("{whole}.{hundredths:02}{space}{letter}{rest}");
         let want = (whole * 100 + hundredths) * base.pow(power) / 100;
         for text in [&text, &text.to_lowercase(), &text.to_uppercase()] {
             prop_assert_eq!(input::size(text), Ok(want));

@@ -365,7 +365,7 @@ pub(super) fn went_back(noted: u64, left: u64) -> String {
 /// The blocks that have lost bytes since an orderly stop.
 fn shrunk(stopped: &BTreeMap<PathBuf, u64>, blocks: &[Block]) -> Findings {
     let now = sizes(blocks);
-    // A server has run since without these notes, for example under release 0.1.0.
+    // A server has run since without these notes.
     if now.iter().any(|(path, size)| stopped.get(*path).is_none_or(|before| size > before)) {
         return Findings::new();
     }

@@ -229,15 +229,9 @@ pub fn is_supported(version: &str) -> Option<bool> {
 
 /// Whether `version` is `least` or newer. `None` if it is not `major.minor.patch`. A pre-release is older than its release.
 fn at_least(version: &str, least: &str) -> Option<bool> {
-    let numbers = |text: &str| {
-        let mut parts = text.splitn(3, '.').map(|part| part.parse::<u32>().ok());
-        Some((parts.next()??, parts.next()??, parts.next()??))
-    };
-    let (release, suffix) = version.split_once(['-', '+']).map_or((version, None), |(r, s)| (r, Some(s)));
-    let have = numbers(release)?;
-    let want = numbers(least)?;
-    let before_release = suffix.is_some() && version.as_bytes().get(release.len()) == Some(&b'-');
-    Some(have > want || (have == want && !before_release))
+    let version = semver::Version::parse(version).ok()?;
+    let least = semver::Version::parse(least).ok()?;
+    Some(version.cmp_precedence(&least).is_ge())
 }
 
 /// Runs a command and returns its output. On failure, returns its last error line and the last warning before it. Without a

@@ -51,15 +51,10 @@ impl RouteCertificates {
     fn copy(&self, replaced: &mut Vec<(PathBuf, String)>) -> io::Result<()> {
         let [given, read] = [&self.files.0, &self.files.1].map(|tls| [&tls.certificate, &tls.key, &tls.ca]);
         for (given, read) in given.into_iter().zip(read) {
-            let (text, is_plain) = input::pem_as_saved(given)?;
+            let text = input::pem(given).map_err(|error| io::Error::other(format!("{}: {error}", given.display())))?;
             if given != read {
                 replaced.push((read.clone(), String::from_utf8_lossy(&input::pem(read)?).into_owned()));
                 keep(&self.home, read, &String::from_utf8_lossy(&text)).map_err(io::Error::other)?;
-            } else if !is_plain {
-                return Err(io::Error::other(format!(
-                    "{}: save it as UTF-8 without a byte order mark",
-                    given.display()
-                )));
             }
         }
         Ok(())

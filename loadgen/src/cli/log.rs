@@ -24,9 +24,8 @@ pub fn start_log(cli: &Cli) -> Result<(), ExitCode> {
     let invalid = |error: &dyn std::fmt::Display| ExitCode::from(fail(Exit::Usage, format_args!("RUST_LOG: {error}")));
     let filter = match engine::input::variable("RUST_LOG").map_err(|error| invalid(&error))? {
         Some(given) if !given.is_empty() => {
-            let read = input::log_filter(&given, cli.log_filter());
-            let filter = EnvFilter::builder().parse(with_groups(&read.filter)).map_err(|error| invalid(&error))?;
-            read.warnings.iter().for_each(|note| warn(format_args!("RUST_LOG: {note}")));
+            let directives = input::log_filter(&given).map_err(|error| invalid(&error))?;
+            let filter = EnvFilter::builder().parse(directives).map_err(|error| invalid(&error))?;
             if cli.is_verbose() {
                 warn("RUST_LOG sets the log's level, in place of --verbose");
             }
@@ -45,13 +44,6 @@ pub fn start_log(cli: &Cli) -> Result<(), ExitCode> {
     Ok(())
 }
 
-/// Released filters name a module without its group, as in `loadgen::fleet=debug`.
-fn with_groups(filter: &str) -> String {
-    let named = filter.split(',').filter_map(|directive| directive.trim().strip_prefix("loadgen::"));
-    let groups = ["cli", "scenarios", "nodes", "harness", "results", "measure"];
-    named.fold(filter.to_owned(), |all, rest| all + &groups.map(|group| format!(",loadgen::{group}::{rest}")).concat())
-}
-
 /// Writes the fields of an event on one line, so that no text can forge another event or command a terminal.
 struct OneLine;
 
@@ -60,13 +52,5 @@ impl<'a> FormatFields<'a> for OneLine {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
         writer.write_str(&terminal::line(&text))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn filter_with_a_released_target_selects_its_module() {
-        assert!(super::with_groups("warn,loadgen::fleet=debug").contains(",loadgen::scenarios::fleet=debug"));
     }
 }

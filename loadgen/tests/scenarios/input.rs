@@ -99,7 +99,7 @@ fn setting_without_its_effect_is_named() {
     for (line, log, part) in [
         ("company --lease-ttl 7500ms", "", "whole seconds; write 8s"),
         ("fleet --slo renwe.p99<1s", "", "`renwe` is no operation"),
-        ("compare a b", "inof", "warning: RUST_LOG"),
+        ("compare a b", "inof", "RUST_LOG: \"inof\" is no level"),
         ("compare a b --verbose", "warn", "in place of --verbose"),
         // The directory cannot be made, so no run starts.
         ("listing --churned 0 --churn 5/s --out /dev/null/x", "", "--churn has no effect"),

@@ -23,14 +23,12 @@ fn printed(text: &str) {
     assert!(!json.contains(char::is_control) && serde_json::from_str::<String>(&json).unwrap() == text);
 }
 
-/// A text in UTF-8, and in UTF-16 and UTF-32 of both byte orders.
-pub(crate) fn encodings(text: &str) -> [Vec<u8>; 5] {
+/// A text in UTF-8, and in UTF-16 of both byte orders.
+pub(crate) fn encodings(text: &str) -> [Vec<u8>; 3] {
     [
         text.into(),
         text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
         text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        text.chars().flat_map(|letter| u32::from(letter).to_le_bytes()).collect(),
-        text.chars().flat_map(|letter| u32::from(letter).to_be_bytes()).collect(),
     ]
 }
 
@@ -38,10 +36,7 @@ pub(crate) fn encodings(text: &str) -> [Vec<u8>; 5] {
 fn decoded(bytes: &[u8]) {
     let text = input::text(bytes);
     match &text {
-        Ok(text) => {
-            assert!(!text.contains(['\r', '\0']) && !text.starts_with('\u{feff}'));
-            assert_eq!(input::text(text.as_bytes()).as_ref(), Ok(text));
-        }
+        Ok(text) => assert!(!text.contains('\0')),
         Err(error) => {
             assert!(error.line >= 1 && error.column >= 1 && error.line + error.column <= bytes.len() + 1);
             assert!(bytes.contains(&0) || std::str::from_utf8(bytes).is_err(), "UTF-8 is refused: {error}");
@@ -54,18 +49,16 @@ fn decoded(bytes: &[u8]) {
         })
     };
     let end = ["\r\n", "\n", "\r", ""].into_iter().find(is_saved_with).expect("a value has the bytes of its file");
-    let clean = format!("{value}{end}").replace("\r\n", "\n").replace('\r', "\n");
-    assert_eq!(text.ok().as_deref(), Some(&*clean).filter(|clean| !clean.contains('\0')));
+    let clean = format!("{value}{end}").replace("\r\n", "\n");
+    assert_eq!(text.unwrap().trim_start_matches('\u{feff}'), clean);
 }
 
 /// The value of an accepted number by Rust's parser of floats, and its unit.
 fn roughly(text: &str) -> (f64, String) {
-    let text: String = text.chars().filter(|c| c.is_ascii_alphanumeric() || ".,+-".contains(*c)).collect();
-    let (number, unit) = text.split_at(text.rfind(|letter: char| letter.is_ascii_digit()).unwrap() + 1);
-    let decimal = number.rfind(['.', ',']).filter(|at| number.matches(&number[*at..=*at]).count() == 1);
-    let (whole, fraction) = decimal.map_or((number, ""), |at| (&number[..at], &number[at + 1..]));
-    let point = if decimal.is_some() { "." } else { "" };
-    (format!("{}{point}{fraction}", whole.replace(['.', ','], "")).parse().unwrap(), unit.to_ascii_lowercase())
+    let text = text.trim().replace('_', "");
+    let unit_at = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic()).len();
+    let (number, unit) = text.split_at(unit_at);
+    (number.trim_end().parse().unwrap(), unit.to_ascii_lowercase())
 }
 
 fn number(text: &str) {

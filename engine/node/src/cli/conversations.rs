@@ -72,10 +72,6 @@ async fn erase(client: &Client, output: Output, key: &ConversationKey, all: bool
     }
     print(output, &erased, describe);
     match &erased.read.all {
-        None if all => {
-            tell!("This node's release lacks `--all`, so waiting work and replies stay. Ask an upgraded node.");
-            return Ok(Exit::Failed);
-        }
         Some(work) if work.unreadable > 0 => {
             tell!("The node cannot open {} records, which may belong to this conversation.", work.unreadable);
             return Ok(Exit::Unknown);

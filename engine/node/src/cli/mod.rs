@@ -199,10 +199,6 @@ async fn read_and_dispatch() -> ExitCode {
     if let Command::Run(args) = &cli.command {
         args.choose_log_format();
     }
-    // The parent of a guard has warned.
-    if !matches!(cli.command, Command::Guard | Command::LockGuard(_)) {
-        variables::slips().iter().for_each(|slip| log::warn(slip));
-    }
     let exit = Box::pin(dispatch(cli)).await;
     log::flush();
     exit
@@ -227,13 +223,18 @@ async fn dispatch(cli: Cli) -> ExitCode {
         Command::Lock(_) => "error",
         _ => "warn",
     };
-    // `RUST_LOG` may be meant for the command of `crewlet lock`. The parent of a guard has warned.
-    let warns = !matches!(cli.command, Command::Lock(_) | Command::LockGuard(_) | Command::Guard);
-    // A node's log follows its file.
-    if !matches!(cli.command, Command::Run(_))
-        && let Err(exit) = start_log(default, warns)
-    {
-        return exit;
+    match cli.command {
+        // A node's log follows its file.
+        Command::Run(_) => {}
+        // `RUST_LOG` may be meant for the command of `crewlet lock`, and must not keep it from running.
+        Command::Lock(_) | Command::LockGuard(_) | Command::Guard => {
+            log::start(log::filter(default).unwrap_or_else(|_| default.into()));
+        }
+        _ => {
+            if let Err(exit) = start_log(default) {
+                return exit;
+            }
+        }
     }
     match cli.command {
         Command::Backup(args) => ended(backup::backup(args)).await,
@@ -282,8 +283,8 @@ async fn ended(command: impl Future<Output = Result<Exit, Exit>>) -> ExitCode {
 }
 
 /// Starts the log with the filter of `RUST_LOG`, or else with this one.
-fn start_log(default: &str, warns: bool) -> Result<(), ExitCode> {
-    log::start(default, warns).map_err(|error| {
+fn start_log(default: &str) -> Result<(), ExitCode> {
+    log::filter(default).map(log::start).map_err(|error| {
         log::say(&format!("crewlet: {error}"));
         ExitCode::from(USAGE)
     })

@@ -63,7 +63,7 @@ pub struct TextError {
     pub rule: String,
 }
 
-/// Reads the text of a company document, in UTF-8, UTF-16 or UTF-32. A scalar gets the type that its field has.
+/// Reads the text of a company document, in UTF-8, or in UTF-16 with a byte order mark. A scalar gets the type that its field has.
 ///
 /// # Errors
 /// The first place that breaks the format or a limit, or has a duplicate key, an unknown tag or an ambiguous value.

@@ -1,7 +1,9 @@
 //! The log of this process. A thread writes it to standard error, so a reader that stalls never stops the node.
 //!
-//! Lines wait in a bounded queue. What does not fit, or cannot be written, is dropped and counted. Uses [`crate::observe::faults`].
-//! Tests: `engine/node/tests/node/process.rs`.
+//! Lines wait in a queue that is bounded in bytes. What does not fit, or cannot be written, is dropped and counted.
+//! `tracing-appender` does not serve: when its queue is full, its flush prints to standard output, which may be the same full pipe.
+//!
+//! Uses [`crate::observe::faults`]. Tests: `engine/node/tests/node/process.rs`.
 
 mod journal;
 mod json;
@@ -74,24 +76,29 @@ pub(crate) fn use_json(node: &str) {
     JSON.get_or_init(|| Json { node: node.to_owned() });
 }
 
-/// Starts the log with the filter of `RUST_LOG`, or else with `default`.
-/// With `warns`, it names the parts of `RUST_LOG` that have no effect.
+/// The filter of `RUST_LOG`, or else `default`.
 ///
 /// # Errors
 /// An invalid filter, with the name of its setting.
-pub(crate) fn start(default: &str, warns: bool) -> Result<(), String> {
-    let given = engine::input::variable("RUST_LOG").map_err(|error| error.to_string())?;
-    let given = given.filter(|given| !given.is_empty()).map(|given| coordproto::input::log_filter(&given, default));
-    let (name, filter) = given.as_ref().map_or(("logging.level", default), |given| ("RUST_LOG", &*given.filter));
-    let filter = parse(filter).map_err(|error| format!("{name}: {error}"))?;
+pub(crate) fn filter(default: &str) -> Result<EnvFilter, String> {
+    match engine::input::variable("RUST_LOG").map_err(|error| error.to_string())? {
+        Some(given) if !given.is_empty() => parse(&given).map_err(|error| format!("RUST_LOG: {error}")),
+        _ => parse(default).map_err(|error| format!("logging.level: {error}")),
+    }
+}
+
+/// Reads a filter.
+pub(crate) fn parse(text: &str) -> Result<EnvFilter, String> {
+    let directives = coordproto::input::log_filter(text).map_err(|error| error.rule)?;
+    EnvFilter::builder().parse(directives).map_err(|error| error.to_string())
+}
+
+/// Starts the log.
+pub(crate) fn start(filter: EnvFilter) {
     let log = tracing_subscriber::fmt().fmt_fields(OneLine).with_env_filter(filter).with_writer(Event(Level::INFO));
     match JSON.get() {
         Some(json) => log.with_ansi(false).event_format(json.clone()).init(),
         None => log.with_ansi(io::stderr().is_terminal()).init(),
-    }
-    // The filter itself could hide these.
-    for note in given.iter().filter(|_| warns).flat_map(|given| &given.warnings) {
-        warn(&format!("RUST_LOG: {note}"));
     }
     // The standard hook writes to standard error itself.
     std::panic::set_hook(Box::new(|panic| {
@@ -104,35 +111,6 @@ pub(crate) fn start(default: &str, warns: bool) -> Result<(), String> {
             flush();
         }
     }));
-    Ok(())
-}
-
-/// Released filters name these modules without their group.
-const GROUPS: [(&str, &str); 10] = [
-    ("cluster", "backup custody members monitor"),
-    ("duties", "gauges integrations runs inbox::expiry inbox::ingress inbox::maintenance inbox::schedule"),
-    ("duties::ingress", "inbox::retries"),
-    ("plane", "inbox::duty"),
-    ("http::services", "charges leases views"),
-    ("mail", "channels post"),
-    ("observe", "activity changes faults log metrics waits"),
-    ("runtime", "values"),
-    ("seats", "brake"),
-    ("support", "group outbound"),
-];
-
-/// Reads a filter.
-pub(crate) fn parse(filter: &str) -> Result<EnvFilter, String> {
-    let mut all = filter.to_owned();
-    for directive in filter.split(',').filter_map(|directive| directive.trim().strip_prefix("crewlet::")) {
-        let (target, level) = directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()));
-        for (group, module) in GROUPS.iter().flat_map(|(group, all)| all.split(' ').map(move |it| (group, it))) {
-            if target.starts_with(module) || module.starts_with(target) {
-                all += &format!(",crewlet::{group}::{}{level}", target.max(module).trim_start_matches("inbox::"));
-            }
-        }
-    }
-    EnvFilter::builder().parse(all).map_err(|error| error.to_string())
 }
 
 /// Writes a line after those that wait, at every level. It says why the process ends, so it may exceed the queue's limit.
@@ -302,19 +280,12 @@ fn write_all(to: impl std::os::fd::AsFd, mut bytes: &[u8]) -> Result<(), Errno> 
 mod tests {
     use super::*;
 
-    #[test]
-    fn filter_with_a_released_target_selects_its_module() {
-        let filter = parse("warn,crewlet::brake=debug,crewlet::inbox=off").unwrap().to_string();
-        assert!(filter.contains("crewlet::seats::brake=debug") && filter.contains("crewlet::duties::schedule=off"));
-        assert!(!filter.contains("duties=") && !filter.contains("gauges"), "{filter}");
-    }
-
     /// Runs itself again, because a process has one log.
     #[test]
     fn panic_is_one_line_of_json_at_every_level() {
         if std::env::var_os("TEST_ALONE").is_some() {
             use_json("n1");
-            start("off", false).unwrap();
+            start(EnvFilter::new("off"));
             tasks::thread("worker", || panic!("two\n\"lines\"")).unwrap().join().unwrap_err();
             return flush();
         }

@@ -71,6 +71,11 @@ pub(crate) fn parse(bytes: &[u8], syntax: Syntax, kind: Kind) -> Result<Parsed, 
         column: unreadable.column,
         ..Finding::whole(unreadable.cause.to_owned())
     })?;
+    // YAML takes a lone CR for a newline. The other formats, and the line numbers of findings, do not.
+    if let Some(at) = text.find('\r') {
+        let flaw = Flaw::new(at, "a CR without LF; save the file with LF or CRLF as line ends");
+        return Err(places::findings(&text, vec![flaw]).remove(0));
+    }
     let built = match syntax {
         Syntax::Json => from_json::build(&text),
         Syntax::Yaml => from_yaml::build(&text),

@@ -1,4 +1,4 @@
-//! The released reader's promises, and the body of a revision.
+//! The reader's promises, and the body of a revision.
 
 mod any_text;
 

@@ -16,7 +16,7 @@ const SUBJECT: &str = "seats.work";
 /// How long the holder may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// What `node` does with `seat`. `None` is unknown: the node did not answer. A node of release 0.1.0 never does.
+/// What `node` does with `seat`. `None` is unknown: the node did not answer.
 pub(crate) async fn ask(env: &Env, broadcast: &Broadcast, node: &str, seat: &str) -> Option<SeatWork> {
     Topic(env, broadcast, SUBJECT).ask_one(json(&Question::new(node.to_owned(), seat.to_owned())), ANSWER_WITHIN).await
 }

@@ -160,14 +160,14 @@ async fn bad_pair_at_the_start_is_named_with_its_key() {
     }
 }
 
-/// An editor has saved both files with a byte order mark and CRLF.
+/// An editor has saved both files with CRLF.
 #[tokio::test]
 async fn pair_from_a_windows_editor_serves() {
     let dir = tempfile::tempdir().unwrap();
     let (fleet, authority) = with_tls(dir.path());
     for file in ["first.pem", "first.key"].map(|name| dir.path().join(name)) {
         let lines: Vec<_> = fs::read_to_string(&file).unwrap().lines().map(|line| [line, "\r\n"].concat()).collect();
-        fs::write(&file, format!("\u{feff}{}", lines.concat())).unwrap();
+        fs::write(&file, lines.concat()).unwrap();
     }
     assert_eq!(subject(&started(&fleet, &[]).await, &authority).await, "first");
 }

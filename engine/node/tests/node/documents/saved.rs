@@ -39,9 +39,9 @@ impl Writer<'_> {
         let mut groups: Vec<&str> = digits.as_bytes().rchunks(3).map(|group| str::from_utf8(group).unwrap()).collect();
         groups.reverse();
         match self.env.below(12) {
-            0 => groups.join(pick(self.env, &["_", " ", "\u{a0}", "\u{202f}", "’"])),
-            1 => {
-                self.is_ambiguous |= groups.len() == 2;
+            0 => groups.join("_"),
+            1 if groups.len() == 2 => {
+                self.is_ambiguous = true;
                 groups.join(pick(self.env, &[".", ","]))
             }
             2 => format!("{count}.0"),
@@ -113,17 +113,17 @@ impl Writer<'_> {
                 format!("{begin}{}{end}", self.block(value, ""))
             }
         };
-        text.replace('\n', pick(self.env, &["\n", "\r\n", "\r"]))
+        text.replace('\n', pick(self.env, &["\n", "\r\n"]))
     }
 }
 
 fn encode(env: &Env, text: &str) -> Vec<u8> {
-    let text = format!("{}{text}", pick(env, &["", "\u{feff}"]));
-    match env.below(5) {
-        0 => text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-        1 => text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-        2 => text.chars().flat_map(|letter| u32::from(letter).to_le_bytes()).collect(),
-        _ => text.into_bytes(),
+    let marked = format!("\u{feff}{text}");
+    match env.below(4) {
+        0 => marked.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        1 => marked.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        2 => marked.into(),
+        _ => text.into(),
     }
 }
 

@@ -53,10 +53,14 @@ fn count_with_a_thousands_point_asks_which_was_meant() {
 #[test]
 fn count_is_read_in_every_plain_spelling() {
     let day = |count: &str| yaml(&format!("budget:\n  day: {count}\n"))["budget"]["day"].clone();
-    for count in ["500000", "500_000", "500k", "0.5M", "'500000'", "500 000", "5e5", "500000.0", "+500000", "0x7A120"] {
+    for count in ["500000", "500_000", "500k", "0.5M", "'500000'", "5e5", "500000.0", "+500000", "0x7A120"] {
         assert_eq!(day(count), json!(500_000), "{count}");
     }
-    assert_eq!([day("1.000.000"), day("1,000,000"), day("010")], [json!(1_000_000), json!(1_000_000), json!(10)]);
+    assert_eq!(day("010"), json!(10));
+    for count in ["500 000", "1.000.000", "1,000,000"] {
+        let told = refusal(&format!("budget:\n  day: {count}"), Format::Yaml);
+        assert!(told.contains("only _ separates thousands"), "{count}: {told}");
+    }
     for count in ["1:30", "500 tokens", "10m"] {
         assert!(refusal(&format!("budget:\n  day: {count}"), Format::Yaml).contains("write a whole number"), "{count}");
     }
@@ -108,9 +112,9 @@ fn body_with_a_decimal_comma_or_a_tight_colon_is_refused() {
     assert_eq!(read["providers"]["a"]["body"], json!({"logit_bias": {"7": -100}, "a:b": null}));
 }
 
-/// `serde-saphyr` with its defaults is the reader of release 0.1.0.
+/// No table gives the types in a note, so it reads as `serde-saphyr` does with its defaults.
 #[test]
-fn note_is_read_as_release_0_1_0_read_it() {
+fn note_is_read_as_plain_yaml() {
     for value in [
         "[yes, N, oFF, True, ~, Null, nil, '', 010, 0_1, 1_0, 1__0, 1_0.5, 0x1F, -0o17, 0B11, 0x, +5, -0, 1., .5, 1e3, e3]",
         "[inf, nan, 1:30, 2026-01-02, -9223372036854775808, 18446744073709551615, 1.10, =, <<, a b]",
@@ -155,15 +159,16 @@ fn byte_order_mark_utf16_and_line_ends_are_read() {
     for (text, format) in
         [("{\r\n\"name\": \"Café\\nBar\\n\"}\r\n", Format::Json), ("name: |\r\n  Café\r\n  Bar\r\n", Format::Yaml)]
     {
-        for bytes in [format!("\u{feff}{text}").into_bytes(), utf16(text), text.replace("\r\n", "\r").into_bytes()] {
+        for bytes in [format!("\u{feff}{text}").into_bytes(), utf16(text)] {
             assert_eq!(read(&bytes, format).unwrap(), want);
         }
+        assert!(refusal(&text.replace("\r\n", "\r"), format).contains("save the file with LF or CRLF"));
     }
     let told = read(b"name: a\nx-a: Caf\xe9\n", Format::Yaml).unwrap_err().to_string();
     assert!(told.starts_with("line 2, column 9: ") && told.contains("UTF-8"), "{told}");
 }
 
-/// Editors find the schema by the key `$schema`. The stored revision lacks it, so every release adopts it.
+/// Editors find the schema by the key `$schema`. The stored revision lacks it.
 #[test]
 fn schema_key_is_allowed_and_not_stored() {
     let text = r#"{"$schema": "./company.schema.json", "name": "a"}"#;

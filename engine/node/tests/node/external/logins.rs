@@ -141,7 +141,6 @@ async fn mutual_tls_logs_in() {
     refused(dir.path(), &server, json!({"tls": {"ca": "../ca.pem"}})).await;
     let tls = json!({"ca": "../ca.pem", "certificate": "../node.pem", "key": "../node.key"});
     serving(&client_of(dir.path(), &server.url, json!({"tls": tls})), &[]).await;
-    [&authority.file, &certificate, &key].into_iter().for_each(|file| save_on_windows(file));
     lock(&server, &["--ca", text(&authority.file), "--certificate", text(&certificate), "--key", text(&key)]).await;
 }
 

@@ -32,7 +32,7 @@ fn first<'a>(lines: &'a [Value], event: &str) -> &'a Value {
 async fn node_its_broker_and_its_servers_write_json_without_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let fleet = as_json(Fleet::new(dir.path(), 1));
-    let variables = [("RUST_LOG", "debug,verbose"), ("CREWLET_NODE_NAME", "a"), ("WIKI_KEY", "hunter2")];
+    let variables = [("RUST_LOG", "debug"), ("WIKI_KEY", "hunter2")];
     let mut node = fleet.start(0, &variables);
     node.joined().await;
     let mut document = company("http://127.0.0.1:1", 1);
@@ -49,7 +49,6 @@ async fn node_its_broker_and_its_servers_write_json_without_secrets() {
     assert_eq!(first(&lines, "mcp_server_output")["fields"], output);
     let of_broker = first(&lines, "broker_output");
     assert!(of_broker["message"].is_string() && of_broker["fields"]["member"].is_string(), "{of_broker}");
-    assert_eq!(lines.iter().filter(|line| line["event"] == "variable_warning").count(), 2);
     assert!(first(&lines, "node_greeting")["message"].as_str().unwrap().starts_with("n1 serves http://"));
     assert_eq!(first(&lines, "node_stopped")["level"], "info");
     assert!(!log.contains("hunter2") && !log.contains(&node.token) && node.read("out").is_empty());

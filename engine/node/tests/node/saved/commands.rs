@@ -29,18 +29,15 @@ async fn variable_that_is_not_utf8_is_named() {
     }
 }
 
-/// A level that does not exist, a misspelled name, and a proxy with a misspelled scheme.
+/// A proxy with a misspelled scheme, a level that does not exist, and an address without a scheme.
 #[tokio::test]
 async fn variable_without_effect_is_named() {
     let nowhere = ["fleet", "--api", "http://127.0.0.1:1"];
-    for (variable, words) in [
-        (("RUST_LOG", "verbose"), "warning: RUST_LOG: \"verbose\" is ignored"),
-        (("CREWLET_APITOKEN", "hush"), "CREWLET_APITOKEN; did you mean CREWLET_API_TOKEN?"),
-        (("HTTPS_PROXY", "htp://ann:hush@127.0.0.1:1"), "only a proxy with http:// or https:// works"),
-    ] {
-        let (exit, output) = run(CREWLET, &nowhere, &[variable], "").await;
-        assert!(exit == 4 && output.contains(words) && !output.contains("hush"), "{exit} {output}");
-    }
+    let (exit, output) = run(CREWLET, &nowhere, &[("HTTPS_PROXY", "htp://ann:hush@127.0.0.1:1")], "").await;
+    assert!(exit == 4 && output.contains("only a proxy with http:// or https:// works"), "{exit} {output}");
+    assert!(!output.contains("hush"), "{output}");
+    let (exit, output) = run(CREWLET, &nowhere, &[("RUST_LOG", "verbose")], "").await;
+    assert!(exit == 2 && output.contains("RUST_LOG: \"verbose\" is no level"), "{output}");
     let (exit, output) = run(CREWLET, &["fleet"], &[("CREWLET_API", "localhost:1")], "").await;
     assert!(exit == 2 && output.contains("CREWLET_API: an address begins with http://"), "{output}");
 }

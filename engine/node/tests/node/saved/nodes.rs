@@ -1,9 +1,7 @@
 //! Real nodes whose secrets, tokens and certificates were saved on Windows.
 
-use engine::broker::{ClusterSettings, NodeBroker, NodeSettings, Secret};
-use engine::env::Env;
 use kit::provider::{Provider, Reply};
-use kit::{Authority, Fleet, SOON, TOKEN, until};
+use kit::{Authority, Fleet, TOKEN, until};
 use serde_json::json;
 
 use super::*;
@@ -18,7 +16,6 @@ async fn webhook_signed_with_the_clean_secret_reaches_its_seat() {
     let mut fleet = Fleet::new(files.0.path(), 1);
     let token = files.write("token", Saved::Notepad.bytes(&format!("{TOKEN}\n")));
     fleet.files[0]["stream"] = json!({"type": "memory"});
-    fleet.files[0]["logging"] = json!({"level": "verbose"});
     fleet.files[0]["api"]["auth"]["tokens"] = json!([{"id": "ada", "token_file": token}]);
     let node = fleet.start(0, &[("VARIABLE", "signing\r")]);
     node.joined().await;
@@ -55,14 +52,9 @@ async fn webhook_signed_with_the_clean_secret_reaches_its_seat() {
         |name| provider.requests().iter().any(|request| request.last().contains(&format!("order of {name};")));
     let has_all = || names.iter().all(is_heard);
     until(has_all, || node.read("log")).await;
-    let log = node.read("log");
-    assert!(
-        log.contains("setting_warning") && log.contains("http_listening"),
-        "the log is on, and names its level: {log}"
-    );
 }
 
-/// Each member has the secret and its route certificates in another encoding.
+/// Each member has the secret in another encoding, and its route certificates with CRLF.
 #[tokio::test]
 #[ignore = "slow: starts a cluster"]
 async fn cluster_forms_from_files_saved_on_windows() {
@@ -72,43 +64,37 @@ async fn cluster_forms_from_files_saved_on_windows() {
         let (certificate, key) = authority.issue(&format!("n{index}"));
         let ca = files.write(&format!("ca{index}"), fs::read(&authority.file).unwrap());
         let secret = files.write(&format!("secret{index}"), format!("{SECRET}\n"));
-        [&certificate, &key, &ca, &secret].into_iter().for_each(|file| way.again(file));
+        [&certificate, &key, &ca].into_iter().for_each(|file| Saved::Crlf.again(file));
+        way.again(&secret);
         let cluster = fleet.files[index]["stream"]["cluster"].as_object_mut().unwrap();
         cluster.remove("secret");
         cluster.insert("secret_file".to_owned(), json!(secret));
         cluster.insert("tls".to_owned(), json!({"certificate": certificate, "key": key, "ca": ca}));
     }
-    let nodes = fleet.start_all().await;
-    let named = nodes.iter().map(|node| node.read("log").contains("the TLS files are read only at the start"));
-    assert_eq!(named.collect::<Vec<_>>(), [false, true, true]);
+    for node in fleet.start_all().await {
+        assert_eq!(node.get("/secrets").await.unwrap().0, 200, "{}", node.read("log"));
+    }
 }
 
-/// Release 0.1.0 derives the password of the routes from a variable with its final LF. Two brokers here do the same.
-#[tokio::test]
-#[ignore = "slow: starts a cluster"]
-async fn upgraded_member_joins_members_that_keep_the_line_end() {
-    let (env, files, exact) = (Env::system(), Files::new(), format!("{SECRET}\n"));
-    let mut fleet = Fleet::new(files.0.path(), 3);
-    let peers: std::collections::BTreeMap<String, String> =
-        serde_json::from_value(fleet.files[0]["stream"]["cluster"]["peers"].clone()).unwrap();
-    let released = ["n1", "n3"].map(async |name| {
-        let (listen, secret) = (peers[name].parse().unwrap(), Secret::new(&*exact));
-        let cluster = ClusterSettings { name: "fleet".to_owned(), listen, peers: peers.clone(), secret, tls: None };
-        let settings = NodeSettings { cluster: Some(cluster), ..NodeSettings::new(name) };
-        env.within(env.now() + SOON, Box::pin(NodeBroker::start(settings, env.clone()))).await.unwrap().unwrap()
-    });
-    let _released = futures_util::future::join_all(released).await;
-    fleet.files[1]["stream"]["cluster"]["secret"] = "${SECRET}".into();
-    fleet.start(1, &[("SECRET", &exact)]).joined().await;
+#[test]
+fn certificate_with_a_byte_order_mark_is_refused_with_its_cause() {
+    for way in [Saved::Notepad, Saved::PowerShell] {
+        let files = Files::new();
+        let (certificate, key) = Authority::new(files.0.path(), "ca").issue("api");
+        way.again(&certificate);
+        let file = json!({"api": {"tls": {"certificate": certificate, "key": key}}});
+        let told = files.load("node.json", file.to_string(), &[]).map(drop).unwrap_err();
+        assert!(told.contains("api.tls.certificate") && told.contains("save it as UTF-8 without one"), "{told}");
+    }
 }
 
-/// The certificate and the key of the API in UTF-16, and its authority for the command line too.
+/// The certificate and the key of the API with CRLF, and its authority for the command line too.
 #[tokio::test]
 async fn api_certificate_saved_on_windows_serves() {
     let files = Files::new();
     let (mut fleet, authority) = (Fleet::new(files.0.path(), 1), Authority::new(files.0.path(), "ca"));
     let (certificate, key) = authority.issue("api");
-    [&certificate, &key, &authority.file].into_iter().for_each(|file| Saved::PowerShell.again(file));
+    [&certificate, &key, &authority.file].into_iter().for_each(|file| Saved::Crlf.again(file));
     fleet.files[0]["stream"] = json!({"type": "memory"});
     fleet.files[0]["api"]["tls"] = json!({"certificate": certificate, "key": key});
     let node = fleet.start(0, &[]);

@@ -14,6 +14,7 @@ fn meaning(settings: &Settings) -> String {
     let broker = if matches!(settings.broker, Broker::Embedded(_)) { "embedded" } else { "other" };
     let (roles, labels, api) = (&about.roles, &about.labels, settings.api.as_ref().unwrap());
     let (most, port, is_open) = (about.max_concurrent, api.port, api.anonymous_read);
+    let log = log.as_ref().map(|filter| filter.trim().to_lowercase());
     format!("{node} {roles:?} {labels:?} {most} {lease_ttl:?} {broker} {port} {is_open} {log:?}")
 }
 
@@ -23,7 +24,7 @@ fn each_kind_of_file_gives_the_same_settings() {
     let toml = "'$schema' = 'node.schema.json'\n\
         node = {id = 'n1', roles = ['Seats', ' ingress'], max_concurrent = 2_000}\n\
         coordination = {type = 'Embedded_KV', lease_ttl_seconds = 1200.0}\nstream.type = 'Embedded'\n\
-        api = {port = '8080', auth.allow_anonymous_read = 'True'}\nlogging.level = 'WARNING'\n";
+        api = {port = '8080', auth.allow_anonymous_read = 'True'}\nlogging.level = 'WARN'\n";
     let toml = toml.replace("2_000}", "2_000, labels = {country = 'no', gpu = true, rack = 1, version = 1.10}}");
     let yaml = "$schema: node.schema.json\nnode:\n  id: n1\n  roles: [SEATS, Ingress]\n  max_concurrent: 2k\n  \
         labels: {country: no, gpu: true, rack: 1, version: 1.10}\ncoordination: {lease_ttl_seconds: 1200}\n\
@@ -72,8 +73,14 @@ impl Writer {
     fn sections(&mut self) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         let id = self.spell(&["\"n1\"", "'n1'", "'${ID}'"], &[("' n1'", "a letter or digit")]);
         let most = self.spell(
-            &["2000", "2_000", "2e3", "2000.0", "'2000'", "' 2000 '", "'2k'", "'2 000'", "+2000", "'${MOST}'"],
-            &[("2.000", "ambiguous"), ("'2,000'", "ambiguous"), ("'2.000'", "ambiguous"), ("-2000", "max_concurrent")],
+            &["2000", "2_000", "2e3", "2000.0", "'2000'", "' 2000 '", "'2k'", "+2000", "'${MOST}'"],
+            &[
+                ("2.000", "ambiguous"),
+                ("'2,000'", "ambiguous"),
+                ("'2.000'", "ambiguous"),
+                ("'2 000'", "only _ separates"),
+                ("-2000", "max_concurrent"),
+            ],
         );
         let ttl = self.spell(
             &["1200", "1.2e3", "'1200'", "1_200", "'20m'", "'${TTL}'"],

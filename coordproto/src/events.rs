@@ -6,10 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The version of [`Question`] that this release answers. A node's presence names it; release 0.1.0 answers none.
-pub const PROTOCOL: u32 = 1;
-
-/// An event. Release 0.1.0 sends and reads the same form.
+/// An event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Event {

@@ -5,7 +5,6 @@
 
 mod keeper;
 mod missed;
-mod old;
 mod peers;
 mod publisher;
 mod reader;

@@ -177,6 +177,11 @@ impl Node {
         self.control.activate(change(name)).await.expect("the fleet takes it")
     }
 
+    /// Lets the other nodes fetch missed events from this one.
+    async fn announce_data_role(&self) {
+        self._presence.describe(json!({"roles": ["data"]})).await.unwrap();
+    }
+
     /// Ends the process, without a word to the fleet.
     async fn end(self) {
         drop(self.running);

@@ -67,7 +67,7 @@ pub(super) async fn events(
     let mut warnings = Warnings::default();
     let limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
     let log = control.deps().events(control.node());
-    let query = EventQuery { kind, source, before: before.clone(), without_turns: false, limit };
+    let query = EventQuery { kind, source, before: before.clone(), limit };
     let Listing { rows, gaps } = Box::pin(log.list(&query)).await?;
     for gap in &gaps {
         warnings.add(format!("events may be missing: {gap}"));

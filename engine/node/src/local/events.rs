@@ -7,10 +7,7 @@ use rusqlite::{OptionalExtension, Row, ToSql, Transaction};
 use serde_json::Value;
 
 use super::records::{OPERATOR_ACTION, SKIPS_MAX, TRIGGER_SKIPPED};
-use super::{
-    Event, EventQuery, EventRow, Fault, LOCAL_TYPES, Local, LocalError, TURN_ENDED, TURNS_MAX, instant, nanos,
-    unreadable,
-};
+use super::{Event, EventQuery, EventRow, Fault, Local, LocalError, TURN_ENDED, TURNS_MAX, instant, nanos, unreadable};
 
 pub(super) const ROW: &str = "id, kind, source, at, failed, summary";
 
@@ -41,7 +38,7 @@ impl Local {
     /// # Errors
     /// See [`Fault`].
     pub async fn events(&self, query: &EventQuery) -> Result<Vec<EventRow>, LocalError> {
-        let EventQuery { kind, source, before, without_turns, limit } = query.clone();
+        let EventQuery { kind, source, before, limit } = query.clone();
         self.read(move |db| {
             let mut given = Vec::<(&str, &dyn ToSql)>::new();
             let limit = limit.min(EventQuery::LIMIT_MAX);
@@ -57,9 +54,6 @@ impl Local {
                 }
             }
             given.push((":limit", &limit));
-            if without_turns {
-                filters.extend(LOCAL_TYPES.iter().flat_map(|kind| [" AND kind <> '", *kind, "'"]));
-            }
             let mut select = db.prepare_cached(&format!(
                 "SELECT {ROW} FROM events WHERE true{filters} ORDER BY at DESC, id DESC LIMIT :limit"
             ))?;

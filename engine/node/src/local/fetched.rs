@@ -74,11 +74,12 @@ impl Local {
         .await
     }
 
-    /// Stores a peer's events. `reached` is that peer and its cursor after them.
+    /// Stores a peer's events. `cursor` is the place in its log after them.
     pub(crate) async fn store_fetched(
         &self,
         events: Vec<Event>,
-        reached: Option<(String, String)>,
+        peer: String,
+        cursor: String,
         at: Timestamp,
     ) -> Result<(), LocalError> {
         let arrivals = self.0.arrivals.clone();
@@ -87,12 +88,10 @@ impl Local {
             for event in &events {
                 log(db, event)?;
             }
-            if let Some((peer, cursor)) = reached {
-                db.execute(
-                    "INSERT OR REPLACE INTO fetched (id, at, cursor) VALUES (?1, ?2, ?3)",
-                    (peer, nanos(at), cursor),
-                )?;
-            }
+            db.execute(
+                "INSERT OR REPLACE INTO fetched (id, at, cursor) VALUES (?1, ?2, ?3)",
+                (peer, nanos(at), cursor),
+            )?;
             Ok(())
         })
         .await

@@ -123,8 +123,6 @@ pub struct EventQuery {
     pub source: Option<String>,
     /// Only events that a listing shows after the one with this id: the last id of the page before.
     pub before: Option<String>,
-    /// Leaves out [`TURN_ENDED`], and the other events that only one node keeps.
-    pub without_turns: bool,
     /// The length of a page, at most [`EventQuery::LIMIT_MAX`].
     pub limit: u32,
 }

@@ -141,13 +141,7 @@ async fn events_are_paged_by_their_last_id() {
         local.record_event(&event).await.unwrap();
     }
     let page = async |kind: Option<&str>, source: Option<&str>, before: Option<String>| {
-        let query = EventQuery {
-            kind: kind.map(Into::into),
-            source: source.map(Into::into),
-            before,
-            without_turns: false,
-            limit: 4,
-        };
+        let query = EventQuery { kind: kind.map(Into::into), source: source.map(Into::into), before, limit: 4 };
         local.events(&query).await.unwrap().into_iter().map(|row| row.id).collect::<Vec<_>>()
     };
     let all = async |kind, source| {
@@ -204,7 +198,7 @@ async fn turns_above_their_limit_are_deleted_and_no_other_event() {
     let count = "SELECT count(*) FROM events WHERE kind = ?1";
     let turns = local.read(move |db| Ok(db.query_row(count, [TURN_ENDED], |row| row.get::<_, u32>(0))?)).await.unwrap();
     assert!((TURNS_MAX..TURNS_MAX + 100).contains(&turns), "{turns}");
-    let others = EventQuery { without_turns: true, limit: 4, ..EventQuery::default() };
+    let others = EventQuery { kind: Some("applied".to_owned()), limit: 4, ..EventQuery::default() };
     assert_eq!(local.events(&others).await.unwrap().len(), 1);
 }
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use coordproto::fault::Fault;
 use coordproto::posture::Decision;
 use coordproto::presence::Presence;
-use coordproto::{company, events, node_file};
+use coordproto::{company, node_file};
 use engine::env::{Env, Instant};
 use engine::lease::LeaseView;
 use engine::store::Store;
@@ -143,7 +143,6 @@ pub(super) fn with_fixed_fields(
     presence.version = Some(env!("CARGO_PKG_VERSION").to_owned());
     presence.binds = Some(true);
     presence.company_version = Some(company::VERSION);
-    presence.event_protocol = Some(events::PROTOCOL);
     presence.brokers = Some(brokers.iter().cloned().collect());
     presence.replicas = replicas;
     presence

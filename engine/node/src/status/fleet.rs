@@ -96,7 +96,7 @@ impl NodeView {
 
     fn present(lease: LeaseView, about: Presence, now: Timestamp) -> NodeView {
         NodeView {
-            version: about.release().map(str::to_owned),
+            version: about.version,
             id: bare(&lease),
             roles: about.roles.map(BTreeSet::from_iter),
             labels: about.labels,
@@ -136,7 +136,7 @@ impl ServerView {
         said
     }
 
-    /// `None` for a state that the released [`ServerState`] lacks.
+    /// `None` for a state that [`ServerState`] lacks.
     fn of(said: presence::Server) -> Option<ServerView> {
         let presence::Server { server, shared, state, running, failed, tools, error, since, .. } = said;
         let state = match state {

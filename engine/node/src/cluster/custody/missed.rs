@@ -1,15 +1,13 @@
 //! Fetches the events that a data node missed, page by page: at its start, and after each lost connection.
 //!
-//! The node stores a cursor for each peer, so it copies a part of a log once. Uses `peers` and `old`. Tests:
+//! The node stores a cursor for each peer, so it copies a part of a log once. Uses `peers`. Tests:
 //! `custody/tests/missed.rs`.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordproto::events::{Question, Reply};
 use tokio::sync::Notify;
 
-use super::old::Newest;
 use super::peers::wrong_reply;
 use super::{Events, ROLE, from_wire};
 use crate::local::{Completeness, Cursor, SharedPage};
@@ -57,7 +55,6 @@ impl CatchUp {
         tokio::join!(
             Box::pin(self.follow(interval)),
             Box::pin(self.events.answer(PAGES, |question| self.page(question))),
-            Box::pin(self.events.answer_old(|| self.note_peer())),
         );
     }
 
@@ -65,7 +62,6 @@ impl CatchUp {
         let Events { env, plane, local, .. } = &self.events;
         let broadcast = plane.broadcast();
         let mut losses = broadcast.losses();
-        let mut cut = BTreeMap::new();
         let mut failures = 0_u32;
         let mut is_due = true;
         local.set_completeness(Completeness::Unasked);
@@ -74,11 +70,10 @@ impl CatchUp {
                 losses = broadcast.losses();
                 failures = 0;
                 is_due = true;
-                cut.clear();
                 local.note_gap();
             }
             if is_due && broadcast.is_connected() && local.keeps_log() {
-                match self.fetch(&mut cut, losses).await {
+                match self.fetch(losses).await {
                     Ok(completeness) => {
                         failures = 0;
                         is_due = false;
@@ -111,11 +106,9 @@ impl CatchUp {
     }
 
     /// Copies the log of one peer that is complete itself, or else of every peer.
-    ///
-    /// `cut` has the peers of release 0.1.0 that have sent all that they can, each with the reason why that is too little.
-    async fn fetch(&self, cut: &mut BTreeMap<String, String>, losses: u64) -> Result<Completeness, String> {
+    async fn fetch(&self, losses: u64) -> Result<Completeness, String> {
         let mut peers = self.events.peers().await?;
-        peers.retain(|peer| peer.id != self.events.node && (peer.has_role || peer.is_old));
+        peers.retain(|peer| peer.id != self.events.node && peer.has_role);
         if peers.is_empty() {
             return Ok(Completeness::Alone);
         }
@@ -123,15 +116,10 @@ impl CatchUp {
             self.events.local.set_completeness(Completeness::Behind("it still asks its peers".to_owned()));
         }
         let mut cursors = self.events.local.fetched().await.map_err(|error| error.to_string())?;
-        peers.sort_by_key(|peer| (peer.is_old, !cursors.contains_key(&peer.id)));
+        peers.sort_by_key(|peer| !cursors.contains_key(&peer.id));
         let mut result = Ok(Completeness::Confirmed { losses });
         for peer in peers {
-            let copied = match (peer.is_old, cut.get(&peer.id).cloned()) {
-                (false, _) => self.copy(&peer.id, cursors.remove(&peer.id)).await,
-                (true, None) => self.copy_old(&peer.id, cut).await,
-                (true, Some(why)) => Err(why),
-            };
-            match copied {
+            match self.copy(&peer.id, cursors.remove(&peer.id)).await {
                 Ok(true) => return Ok(Completeness::Confirmed { losses }),
                 Ok(false) => {}
                 Err(error) => result = Err(error),
@@ -151,8 +139,8 @@ impl CatchUp {
             if reached.as_ref() != Some(&cursor) {
                 count += events.len();
                 let events = events.into_iter().map(from_wire).collect();
-                let place = (node.to_owned(), cursor.clone());
-                local.store_fetched(events, Some(place), env.wall()).await.map_err(|error| error.to_string())?;
+                let stored = local.store_fetched(events, node.to_owned(), cursor.clone(), env.wall()).await;
+                stored.map_err(|error| error.to_string())?;
             } else if has_more {
                 return Err(wrong_reply(node));
             }
@@ -163,18 +151,6 @@ impl CatchUp {
             local.set_completeness(Completeness::Behind(format!("it still copies the log of node {node}")));
             reached = Some(cursor);
         }
-    }
-
-    async fn copy_old(&self, node: &str, cuts: &mut BTreeMap<String, String>) -> Result<bool, String> {
-        let Events { env, local, .. } = &self.events;
-        let Newest { mut events, cut } = self.events.ask_old(node).await?;
-        let count = events.len();
-        events.reverse();
-        local.store_fetched(events, None, env.wall()).await.map_err(|error| error.to_string())?;
-        tracing::debug!(node, count, "events_fetched");
-        let Some(why) = cut else { return Ok(true) };
-        cuts.insert(node.to_owned(), why.clone());
-        Err(why)
     }
 
     async fn page(&self, question: Question) -> Result<Reply, String> {

@@ -34,18 +34,10 @@ const PURPOSE: &str = "events";
 pub(super) struct Peer {
     pub(super) id: String,
     pub(super) has_role: bool,
-    /// Whether it has release 0.1.0. Such a node keeps a log with any roles, and takes no batch.
-    pub(super) is_old: bool,
-}
-
-impl Peer {
-    pub(super) fn takes_batches(&self) -> bool {
-        self.has_role && !self.is_old
-    }
 }
 
 impl Events {
-    pub(super) fn topic<'a>(&'a self, subject: &'a str) -> Topic<'a> {
+    fn topic<'a>(&'a self, subject: &'a str) -> Topic<'a> {
         Topic(&self.env, self.plane.broadcast(), subject)
     }
 
@@ -54,11 +46,7 @@ impl Events {
         let nodes = self.plane.nodes().await.map_err(|error| error.to_string())?;
         let mut peers = Vec::new();
         for (id, about) in nodes {
-            peers.push(Peer {
-                id,
-                has_role: about.has_role(ROLE) == Some(true),
-                is_old: about.event_protocol.is_none(),
-            });
+            peers.push(Peer { id, has_role: about.has_role(ROLE) == Some(true) });
         }
         if peers.len() > 1 {
             let first = usize::try_from(self.env.below(peers.len() as u64)).expect("it is below a length");

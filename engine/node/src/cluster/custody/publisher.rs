@@ -112,7 +112,7 @@ impl<'a> Publisher<'a> {
             }
         }
         let mut peers = self.events.peers().await?;
-        peers.retain(|peer| peer.takes_batches() && Some(&peer.id) != last.as_ref());
+        peers.retain(|peer| peer.has_role && Some(&peer.id) != last.as_ref());
         // A node that has gained the role keeps its earlier events itself.
         peers.sort_by_key(|peer| peer.id != self.events.node);
         for Peer { id, .. } in peers {
@@ -122,7 +122,7 @@ impl<'a> Publisher<'a> {
             }
         }
         let Some(error) = error else {
-            return Err(format!("no live node has the role `{ROLE}` and a release after 0.1.0"));
+            return Err(format!("no live node has the role `{ROLE}`"));
         };
         self.within = (self.within * 2).min(TAKE_WITHIN.1);
         Err(error)

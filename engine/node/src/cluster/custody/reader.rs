@@ -1,6 +1,6 @@
 //! Reads events through any node. A data node reads its log. Another node merges its outbox with the logs of the data nodes.
 //!
-//! A batch moves from the outbox to a keeper, so a node that reads in this order misses none. Uses `peers` and `old`.
+//! A batch moves from the outbox to a keeper, so a node that reads in this order misses none. Uses `peers`.
 //! Tests: `custody/tests/reader.rs`.
 
 use std::time::Duration;
@@ -9,10 +9,9 @@ use coordproto::events::{Question, Reply};
 use futures_util::future::join_all;
 use serde_json::Value;
 
-use super::old::Newest;
 use super::peers::{Peer, wrong_reply};
 use super::{CUSTODY, Events, ROLE, from_wire, to_wire};
-use crate::local::{Completeness, Event, EventQuery, EventRow, LocalError, OPERATOR_ACTION, newest};
+use crate::local::{Completeness, Event, EventQuery, EventRow, LocalError, newest};
 
 /// How long a peer may take for a listing.
 const LIST_WITHIN: Duration = Duration::from_secs(5);
@@ -75,18 +74,12 @@ impl Events {
         };
         let mut rows = self.local.held_events(query, before.clone()).await?;
         let EventQuery { kind, source, limit, .. } = query;
-        let question =
-            Question::List { kind: kind.clone(), source: source.clone(), before: before.clone(), limit: *limit };
+        let question = Question::List { kind: kind.clone(), source: source.clone(), before, limit: *limit };
         let Gathered { events, gaps, unknown } = self.gather(&question).await?;
         if !unknown.is_empty() {
             return Err(ReadError::Unknown(unknown.join("; ")));
         }
-        // A node of release 0.1.0 selects nothing.
-        rows.extend(events.into_iter().map(|event| event.row).filter(|row| {
-            kind.as_ref().map_or(row.kind != OPERATOR_ACTION, |kind| *kind == row.kind)
-                && source.as_ref().is_none_or(|source| *source == row.source)
-                && before.as_ref().is_none_or(|(at, id)| (row.timestamp, &row.id) < (*at, id))
-        }));
+        rows.extend(events.into_iter().map(|event| event.row));
         Ok(Listing { rows: newest(rows, *limit), gaps })
     }
 
@@ -117,13 +110,12 @@ impl Events {
                 return Ok(all.partial_if(keepers.is_empty()));
             }
         };
-        let has_keeper = peers.iter().any(Peer::takes_batches);
+        let has_keeper = peers.iter().any(|peer| peer.has_role);
 
-        let is_live =
-            |keeper: &&String| **keeper == self.node || peers.iter().any(|peer| peer.id == **keeper && !peer.is_old);
+        let is_live = |keeper: &&String| **keeper == self.node || peers.iter().any(|peer| peer.id == **keeper);
         let away = keepers.iter().filter(|keeper| !is_live(keeper));
         let away = away.map(|keeper| format!("node {keeper} keeps events of this node, and does not serve them now"));
-        if peers.iter().any(|peer| peer.has_role) {
+        if has_keeper {
             all.gaps.extend(away);
         } else {
             all.unknown.extend(away);
@@ -132,7 +124,7 @@ impl Events {
 
         let mut asked = Vec::new();
         for peer in &peers {
-            if !peer.is_old && (peer.has_role || !has_keeper || keepers.contains(&peer.id)) {
+            if peer.has_role || !has_keeper || keepers.contains(&peer.id) {
                 asked.push(self.events_of(&peer.id, question));
             }
         }
@@ -148,16 +140,6 @@ impl Events {
         }
         if has_keeper && !has_complete {
             all.gaps.push("no data node has fetched all events that it missed".to_owned());
-        }
-        // Each node of release 0.1.0 has the events that every node records.
-        if let Some(old) = peers.iter().find(|peer| peer.is_old && !has_keeper) {
-            match self.ask_old(&old.id).await {
-                Ok(Newest { events, cut }) => {
-                    all.events.extend(events);
-                    all.gaps.extend(cut);
-                }
-                Err(why) => all.unknown.push(why),
-            }
         }
         Ok(all.partial_if(keepers.is_empty() && !has_keeper))
     }

@@ -5,7 +5,7 @@ mod reader;
 
 use std::time::Duration;
 
-use coordproto::events::{PROTOCOL, Question, Reply};
+use coordproto::events::{Question, Reply};
 use coordproto::fault::Kind;
 use engine::store::faulty::{Fault, Verb};
 use engine::tasks::{self, Task};
@@ -59,23 +59,10 @@ impl Fleet {
     /// A node that answers nothing until its start. Its database stays when it ends.
     async fn silent(&self, name: &str, has_role: bool) -> Node {
         let roles = if has_role { ["data"] } else { ["seats"] };
-        self.announce(name, has_role, json!({"roles": roles, "event_protocol": PROTOCOL})).await
-    }
-
-    /// A node that does what release 0.1.0 does.
-    async fn old(&self, name: &str, events: Vec<Event>) -> (Node, Task<()>) {
-        let node = self.announce(name, true, json!({"roles": ["data"]})).await;
-        node.fill(events).await;
-        let events = node.events.clone();
-        let answering = tasks::spawn(async move { events.answer_old(|| ()).await });
-        self.env.sleep(Duration::from_millis(10)).await;
-        (node, answering)
-    }
-
-    async fn announce(&self, name: &str, has_role: bool, about: Value) -> Node {
         let (env, node) = (self.env.clone(), name.to_owned());
         let store = self.join(name).await;
-        let (presence, local) = (testing::announce(&store, about).await, self.database(&env, name).await);
+        let (presence, local) =
+            (testing::announce(&store, json!({"roles": roles})).await, self.database(&env, name).await);
         let events = Events { env: env.clone(), node, plane: Plane::Test(store), local, keyring: self.keyring.clone() };
         Node { events, faults: Faults::new(env), has_role, present: watch::Sender::new(false), running: None, presence }
     }
@@ -105,7 +92,8 @@ impl Node {
     }
 
     async fn fill(&self, events: Vec<Event>) {
-        self.events.local.store_fetched(events, None, self.events.env.wall()).await.unwrap();
+        let Events { env, local, .. } = &self.events;
+        local.store_fetched(events, "a former peer".to_owned(), String::new(), env.wall()).await.unwrap();
     }
 
     /// The numbers of the events in its log, the oldest first.
@@ -275,7 +263,7 @@ async fn data_node_that_is_slower_than_the_first_deadline_gets_the_batch() {
 #[tokio::test(start_paused = true)]
 async fn events_wait_without_a_data_node_and_the_keeper_sends_the_shared_ones_to_all() {
     let fleet = Fleet::new();
-    let (node, _old) = (fleet.node("s", false).await, fleet.old("old", Vec::new()).await);
+    let node = fleet.node("s", false).await;
     node.record(SHARED, 1).await;
     node.record(TURN_ENDED, 2).await;
     fleet.env.sleep(SETTLED).await;
@@ -428,7 +416,7 @@ async fn sweep_deletes_old_batches_keepers_and_cursors() {
     let at = old.row.timestamp;
     local.write_batch("b".to_owned(), vec![old]).await.unwrap();
     local.handed_over("a".to_owned(), "d2".to_owned(), at).await.unwrap();
-    local.store_fetched(Vec::new(), Some(("d2".to_owned(), "a cursor".to_owned())), at).await.unwrap();
+    local.store_fetched(Vec::new(), "d2".to_owned(), "a cursor".to_owned(), at).await.unwrap();
     for (before, left) in [(at, 1), (at + SignedDuration::from_secs(1), 0)] {
         local.sweep(before).await.unwrap();
         let (batches, keepers) = (local.unsettled().await.unwrap(), local.keepers().await.unwrap());

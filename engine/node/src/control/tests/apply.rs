@@ -151,6 +151,7 @@ async fn event_that_a_node_missed_is_fetched_at_its_start() {
     fleet.converged(&[&one, &two], activated.epoch).await;
     fleet.env.sleep(SOON).await;
     one.end().await;
+    two.announce_data_role().await;
     let three = fleet.node("n3").await;
     fleet.converged(&[&three], activated.epoch).await;
     fleet.env.sleep(Duration::from_secs(5)).await;
@@ -217,6 +218,7 @@ async fn missed_events_are_fetched_until_a_node_has_sent_all() {
     let activated = one.apply("one").await;
     fleet.converged(&[&one], activated.epoch).await;
     fleet.env.sleep(SOON).await;
+    one.announce_data_role().await;
     let two = fleet.node("n2").await;
     fleet.store.choose(|call| match call.bucket.ends_with("leases") {
         true => Fault::DropRequest,
@@ -234,20 +236,19 @@ async fn node_that_was_alone_fetches_missed_events_when_it_hears_a_peer() {
     let fleet = Fleet::new();
     let one = fleet.node("n1").await;
     fleet.env.sleep(Duration::from_secs(60)).await;
-    // A peer of release 0.1.0 that found the list of nodes empty, and so asks nothing.
-    let (_, store, _presence) = fleet.presence("n2", json!({"company_version": 1})).await;
+    // The peer asks nothing, because the first node names no role.
+    let two = fleet.node("n2").await;
+    two.announce_data_role().await;
+    let timestamp = fleet.env.wall();
     let event = |id: &str| {
-        let at = fleet.env.wall();
-        json!({"id": id, "type": "t", "source": "n2", "timestamp": at, "failed": false, "summary": "", "payload": {}})
+        coordproto::events::Event::new(id.into(), "t".into(), "n2".into(), timestamp, false, String::new(), json!({}))
     };
-    let broadcast = store.broadcast();
-    let mut questions = broadcast.listen("events.missed").await.unwrap();
-    broadcast.send("events", event("new").to_string().into()).await.unwrap();
-    let question = fleet.env.within(fleet.env.now() + SOON, questions.next()).await.unwrap().unwrap();
-    for reply in [event("missed"), Value::Null] {
-        broadcast.answer(&question, reply.to_string().into()).await.unwrap();
-    }
-    fleet.env.sleep(SOON).await;
+    two.control.deps().events("n2").store(event("missed")).await;
+    fleet.env.sleep(Duration::from_secs(60)).await;
+    assert_eq!(one.events("t").await, []);
+    let new = serde_json::to_vec(&event("new")).unwrap();
+    two.control.deps().plane.broadcast().send("events", new.into()).await.unwrap();
+    fleet.env.sleep(Duration::from_secs(5)).await;
     assert_eq!(one.events("t").await.len(), 2);
 }
 

@@ -71,45 +71,30 @@ async fn log_is_not_complete_while_a_peer_is_silent_and_the_others_are_behind() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn peer_of_release_0_1_0_completes_a_log_only_below_400_events() {
-    for count in [399, 400, 450] {
-        let fleet = Fleet::new();
-        let (old, answering) = fleet.old("old", events(SHARED, "old", 0..count)).await;
-        let node = fleet.node("d1", true).await;
-        fleet.env.sleep(SETTLED).await;
-        assert_eq!(node.log().await, Vec::from_iter(count.saturating_sub(400)..count));
-        let is_named =
-            gaps(&node).await.concat().contains("node old has release 0.1.0, which sends only its newest 400");
-        assert_eq!(is_named, count >= 400);
-
-        drop(answering);
-        old.crash().await;
-        let _upgraded = fleet.node("old", true).await;
-        fleet.env.sleep(SETTLED).await;
-        assert_eq!(
-            (node.log().await, node.events.local.completeness()),
-            (Vec::from_iter(0..count), Completeness::Confirmed { losses: 0 })
-        );
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn node_without_data_fetches_nothing_and_does_not_tell_release_0_1_0_that_it_has_all() {
+async fn node_without_data_fetches_nothing_and_sends_no_page() {
     let fleet = Fleet::new();
     let data = fleet.node("d1", true).await;
     data.fill(events(SHARED, "d1", 0..3)).await;
     let node = fleet.node("s", false).await;
     fleet.env.sleep(SETTLED).await;
     assert_eq!(node.held().await, NONE);
-    assert!(data.events.ask_old("s").await.is_err());
-    assert_eq!(node.events.ask_old("d1").await.unwrap().events.len(), 3);
+    let page = data.events.ask(PAGES, "s", &Question::Missed { cursor: None }, SETTLED).await;
+    assert_eq!(page, Err("node s: it lacks the role `data`".to_owned()));
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_that_was_alone_before_its_presence_looks_again_when_it_is_present() {
     let fleet = Fleet::new();
     let node = fleet.node("d1", true).await;
-    let _peer_that_asks_nothing = fleet.old("d2", events(SHARED, "d2", 0..3)).await;
+    let peer = fleet.silent("d2", true).await;
+    let answering = peer.events.clone();
+    let _asks_nothing = tasks::spawn(async move {
+        let page = async |_| {
+            let events = events(SHARED, "d2", 0..3).into_iter().map(to_wire).collect();
+            Ok(Reply::Page { events, cursor: "the end".to_owned(), has_more: false, is_complete: true })
+        };
+        answering.answer(PAGES, page).await;
+    });
     fleet.env.sleep(SETTLED).await;
     assert_eq!((node.log().await, node.events.local.completeness()), (vec![], Completeness::Alone));
     node.present.send_replace(true);

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::cluster::custody::Listing;
-use crate::local::Gap;
+use crate::local::{Completeness, Gap};
 
 /// The numbers of a page and its gaps, or why it is unknown.
 async fn list(node: &Node, query: &EventQuery) -> Result<(Vec<u32>, Vec<String>), String> {
@@ -89,23 +89,13 @@ async fn listing_in_a_fleet_without_data_names_a_silent_node_or_store_as_a_gap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn listing_with_only_release_0_1_0_as_data_node_has_its_newest_events() {
+async fn listing_names_the_gap_while_no_data_node_has_fetched_what_it_missed() {
     let fleet = Fleet::new();
-    let (old, _answering) = fleet.old("old", events(SHARED, "old", 1..4)).await;
-    let node = fleet.node("s", false).await;
-    node.record(TURN_ENDED, 0).await;
-    let before = EventQuery { before: Some("evt-3".to_owned()), ..newest() };
-    assert_eq!(list(&node, &before).await, Ok((vec![2, 1, 0], vec![])));
-    let own = EventQuery { source: Some("s".to_owned()), ..newest() };
-    assert_eq!(list(&node, &own).await, Ok((vec![0], vec![])));
-
-    old.fill(events(SHARED, "old", 4..410)).await;
-    let cut = "node old has release 0.1.0, which sends only its newest 400 events";
-    assert_eq!(list(&node, &own).await, Ok((vec![0], vec![cut.to_owned()])));
-    assert!(node.events.get("evt-1").await.unwrap_err().to_string().ends_with(cut));
-    let _new = fleet.node("d1", true).await;
-    fleet.env.sleep(SETTLED).await;
-    assert_eq!(list(&node, &own).await.unwrap().1, ["no data node has fetched all events that it missed"]);
+    let (data, node) = (fleet.node("d1", true).await, fleet.node("s", false).await);
+    data.record(SHARED, 1).await;
+    data.events.local.set_completeness(Completeness::Behind("it still asks its peers".to_owned()));
+    let gap = "no data node has fetched all events that it missed".to_owned();
+    assert_eq!(list(&node, &newest()).await, Ok((vec![1], vec![gap])));
 }
 
 #[tokio::test(start_paused = true)]

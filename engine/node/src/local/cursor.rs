@@ -1,7 +1,7 @@
 //! Reads the events in the order in which this node stored them, from a cursor on.
 //!
 //! A cursor names an opening of the file and a row's number. `docs/internals/node.md` says what
-//! that proves. Uses `events` and `openings.sql`. Tests: `cursor/tests.rs`.
+//! that proves. Uses `events` and the table `openings`. Tests: `cursor/tests.rs`.
 
 #[cfg(test)]
 mod tests;
@@ -69,7 +69,8 @@ pub(crate) struct Page {
 /// Records that the file was opened. The caller has stored no event since.
 pub(super) fn note_opening(connection: &mut Connection) -> Result<(), Fault> {
     let db = connection.transaction()?;
-    db.execute_batch(include_str!("openings.sql"))?;
+    // SQLite draws the id, because a seeded `Env` would repeat it.
+    db.execute("INSERT INTO openings (id, head) SELECT random(), coalesce(max(rowid), 0) FROM events", ())?;
     db.execute("DELETE FROM openings WHERE rowid <= (SELECT max(rowid) FROM openings) - ?1", [OPENINGS_MAX + 1])?;
     Ok(db.commit()?)
 }

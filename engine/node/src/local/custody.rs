@@ -1,7 +1,7 @@
 //! Events on their way to a keeper: the outbox of their node, and the batches that a data node has not settled.
 //!
 //! A batch enters the log only after its claim, so a cursor never shows an event that the node deletes again.
-//! Uses `events` and `custody.sql`. Tests: `crate::cluster::custody::tests`.
+//! Uses `events`. Tests: `crate::cluster::custody::tests`.
 
 use jiff::Timestamp;
 use rusqlite::{OptionalExtension, ToSql, Transaction};

@@ -1,6 +1,6 @@
 //! Copies one node's log into another: the pages that a node sends, and how far its peer has stored them.
 //!
-//! Uses `cursor`, `events` and `custody.sql`. Tests: `crate::cluster::custody::tests::missed`.
+//! Uses `cursor` and `events`. Tests: `crate::cluster::custody::tests::missed`.
 
 use std::collections::BTreeMap;
 

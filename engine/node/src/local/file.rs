@@ -13,7 +13,7 @@ use rusqlite_migration::{M, Migrations};
 use super::fault::Fault;
 
 /// The versions of the schema, the oldest first.
-const SCHEMA: [M<'static>; 1] = [M::up(include_str!("schema.sql"))];
+const SCHEMA: [M<'static>; 2] = [M::up(include_str!("schema/1.sql")), M::up(include_str!("schema/2.sql"))];
 
 /// What the node cannot start without. A check of the events too would take seconds on a long history.
 const CHECKED_AT_START: [&str; 3] = ["revisions", "claims", "bootstrap_secrets"];
@@ -70,7 +70,6 @@ pub(super) fn open(path: &Path, check: Check) -> Result<Connection, Fault> {
     let mut connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     connection.execute_batch(SETTINGS)?;
     Migrations::from_slice(&SCHEMA).to_latest(&mut connection).map_err(migration)?;
-    connection.execute_batch(concat!("BEGIN;", include_str!("custody.sql"), "COMMIT;"))?;
     match check {
         Check::Start => CHECKED_AT_START.iter().try_for_each(|table| undamaged(&connection, &format!("({table})")))?,
         Check::Everything => undamaged(&connection, "")?,

@@ -21,7 +21,6 @@ mod secrets;
 #[cfg(test)]
 mod tests;
 
-use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
@@ -62,9 +61,6 @@ struct Shared {
     completeness: Mutex<Completeness>,
     fetch_again: Notify,
 }
-
-// `Local` has promised this since its release. The locks guard only assignments and a queue, which a panic leaves usable.
-impl RefUnwindSafe for Shared {}
 
 impl Local {
     /// Opens the file, or creates it. One process has it open at a time.

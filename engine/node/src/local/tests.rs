@@ -337,6 +337,52 @@ async fn second_process_is_refused_with_the_id_of_the_first() {
     disk.open().await.unwrap();
 }
 
+/// Writes a file of the first version with one event, and then runs `more` on it.
+fn write_first_version(disk: &Disk, more: &str) {
+    fs::create_dir_all(disk.path().parent().unwrap()).unwrap();
+    let db = rusqlite::Connection::open(disk.path()).unwrap();
+    db.execute_batch(include_str!("schema/1.sql")).unwrap();
+    db.execute_batch("PRAGMA user_version = 1; INSERT INTO events VALUES ('e1', 'applied', 'n1', 1, 0, '', '{}')")
+        .unwrap();
+    db.execute_batch(more).unwrap();
+}
+
+async fn schema_version(local: &Local) -> u32 {
+    local.read(|db| Ok(db.query_row("PRAGMA user_version", (), |row| row.get(0))?)).await.unwrap()
+}
+
+#[tokio::test]
+async fn first_version_without_the_later_tables_gets_them_and_keeps_its_events() {
+    let disk = Disk::new();
+    write_first_version(&disk, "");
+    let local = disk.open().await.unwrap();
+    assert_eq!(schema_version(&local).await, 2);
+    assert_eq!(local.shared_after(None, usize::MAX).await.unwrap().events[0].row.id, "e1");
+    local.write_batch("b".to_owned(), vec![event("e2", "applied", "n2", 2)]).await.unwrap();
+    assert_eq!(local.unsettled().await.unwrap(), ["b"]);
+}
+
+#[tokio::test]
+async fn first_version_with_the_later_tables_keeps_their_rows_and_its_cursors() {
+    let disk = Disk::new();
+    let rows = "
+        INSERT INTO outbox VALUES ('e2', 'applied', 'n1', 2, 0, '', '{}', 'sent');
+        INSERT INTO unsettled VALUES ('e3', 'applied', 'n2', 3, 0, '', '{}', 'taken');
+        INSERT INTO keepers VALUES ('n3', 4);
+        INSERT INTO fetched VALUES ('n4', 5, 'a cursor');
+        INSERT INTO openings VALUES (7, 0);";
+    write_first_version(&disk, &[include_str!("schema/2.sql"), rows].concat());
+    let local = disk.open().await.unwrap();
+    assert_eq!(schema_version(&local).await, 2);
+    let batch = local.next_batch("fresh".to_owned(), usize::MAX).await.unwrap().unwrap();
+    assert_eq!((&*batch.id, &*batch.events[0].row.id), ("sent", "e2"));
+    assert_eq!(local.unsettled().await.unwrap(), ["taken"]);
+    assert_eq!(local.keepers().await.unwrap(), ["n3"]);
+    assert_eq!(local.fetched().await.unwrap()["n4"], "a cursor");
+    let page = local.events_after(Some(Cursor { opening: 7, row: 0 })).await.unwrap();
+    assert_eq!((page.gap, &*page.events[0].1.id), (None, "e1"));
+}
+
 #[tokio::test]
 async fn database_of_a_newer_build_is_refused() {
     let disk = Disk::new();

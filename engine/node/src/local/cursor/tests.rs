@@ -8,6 +8,7 @@ use engine::env::Env;
 use jiff::Timestamp;
 
 use super::*;
+use crate::local::file;
 
 async fn open(path: &Path) -> Local {
     Local::open(path, Env::seeded(1)).await.unwrap()
@@ -150,9 +151,7 @@ async fn reader_that_keeps_failing_lets_the_database_heal() {
 
 #[test]
 fn cursor_outlives_its_limit_of_openings() {
-    let mut db = Connection::open_in_memory().unwrap();
-    db.execute_batch(include_str!("../schema.sql")).unwrap();
-    note_opening(&mut db).unwrap();
+    let mut db = file::open(Path::new(""), file::Check::Start).unwrap();
     let cursor = page(&db.transaction().unwrap(), None).unwrap().start;
     for opening in 1..=101 {
         note_opening(&mut db).unwrap();

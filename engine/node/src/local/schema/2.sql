@@ -1,4 +1,5 @@
--- What `custody.rs` needs. It is no version of the schema, so release 0.1.0 still opens the file.
+-- The second version: custody of events, and the openings that cursors name. Never change it.
+-- A file of the first version may have these objects already, with rows.
 
 -- The events of a node without the role `data`, until a data node keeps them. One batch at a time has an id.
 CREATE TABLE IF NOT EXISTS outbox (
@@ -37,3 +38,17 @@ CREATE TABLE IF NOT EXISTS fetched (
     at     INTEGER NOT NULL,
     cursor TEXT NOT NULL
 ) STRICT;
+
+-- Each opening of the file, with the number of the last event at that time.
+CREATE TABLE IF NOT EXISTS openings (
+    id   INTEGER NOT NULL,
+    head INTEGER NOT NULL
+) STRICT;
+
+-- SQLite gives the number of a deleted last row again. That ends every cursor.
+CREATE TRIGGER IF NOT EXISTS last_event_deleted AFTER DELETE ON events
+WHEN old.rowid > (SELECT coalesce(max(rowid), 0) FROM events)
+BEGIN
+    DELETE FROM openings;
+    INSERT INTO openings (id, head) SELECT random(), coalesce(max(rowid), 0) FROM events;
+END;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::api::info::ReplicaState;
 use crate::slot::{Age, SLOTS};
 
-/// The broadcast subject on which members answer a [`LinksQuestion`].
+/// The broadcast subject on which each member answers an empty message with its [`Reach`].
 pub const LINKS: &str = "links";
 
 /// The broadcast subject on which each member sends the owner of its leases at intervals.
@@ -145,16 +145,7 @@ pub struct Group {
     pub replicas: Vec<ReplicaState>,
 }
 
-/// Asks the members which other members they reach now.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct LinksQuestion {
-    /// The members whose nodes cannot answer, because they run release 0.1.0. The others ask those brokers for their routes.
-    #[serde(default)]
-    pub routes_of: BTreeSet<String>,
-}
-
-/// The answer of one member.
+/// Which other members one member reaches now.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Reach {
@@ -162,9 +153,6 @@ pub struct Reach {
     pub node: String,
     /// For each other member, whether its broker replied.
     pub reached: BTreeMap<String, bool>,
-    /// The routes that the brokers in [`LinksQuestion::routes_of`] list. A dead route stays listed for up to 90 s.
-    #[serde(default)]
-    pub routes: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// The answers of several members.
@@ -179,12 +167,9 @@ impl Links {
 
     /// Whether two members have a link. `None` if no answer covers them.
     pub fn between(&self, a: &str, b: &str) -> Option<bool> {
-        let ways = || self.0.iter().flat_map(|answer| [(answer, a, b), (answer, b, a)]);
-        let tried = ways()
-            .filter(|(answer, from, _)| answer.node == *from)
-            .filter_map(|(answer, _, to)| answer.reached.get(to));
-        let listed = || ways().filter_map(|(answer, from, to)| Some(answer.routes.get(from)?.contains(to))).min();
-        tried.copied().min().or_else(listed)
+        let ways = self.0.iter().flat_map(|answer| [(answer, a, b), (answer, b, a)]);
+        let own = ways.filter(|(answer, from, _)| answer.node == *from);
+        own.filter_map(|(answer, _, to)| answer.reached.get(to)).copied().min()
     }
 }
 
@@ -248,12 +233,14 @@ mod tests {
     }
 
     #[test]
-    fn link_without_an_answer_is_unknown_and_a_probe_outranks_a_listed_route() {
+    fn link_without_an_answer_is_unknown_and_one_failed_probe_makes_it_missing() {
         let mut links = Links::default();
         let reached = [("b".to_owned(), true), ("c".to_owned(), false)].into();
-        links.add(Reach { node: "a".to_owned(), reached, routes: [("c".to_owned(), names("ad"))].into() });
+        links.add(Reach { node: "a".to_owned(), reached });
         let between = |pair: &str| links.between(&pair[..1], &pair[1..]);
         assert_eq!(["ab", "ba", "ca"].map(between), [Some(true), Some(true), Some(false)]);
-        assert_eq!(["dc", "bc", "bd"].map(between), [Some(true), Some(false), None]);
+        assert_eq!(between("bc"), None);
+        links.add(Reach { node: "b".to_owned(), reached: [("a".to_owned(), false)].into() });
+        assert_eq!(links.between("a", "b"), Some(false));
     }
 }

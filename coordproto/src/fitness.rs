@@ -28,14 +28,11 @@ pub struct Timings {
     pub writes: bool,
     /// To each other member that answers.
     pub round_trips: BTreeMap<String, Duration>,
-    /// How long each of them takes for a question at a random time. Release 0.4.0 does not measure it.
-    #[serde(default)]
+    /// How long each of them takes for a question at a random time.
     pub first_replies: BTreeMap<String, Duration>,
     /// Whether it has not seen its replicas reach those of the others.
-    #[serde(default)]
     pub is_behind: bool,
     /// Whether it suspects its own broker, and stops it if the others can spare it.
-    #[serde(default)]
     pub is_suspect: bool,
 }
 
@@ -61,7 +58,7 @@ pub enum Handicap {
 pub struct Candidates {
     /// All members.
     pub members: BTreeSet<String>,
-    /// Those that answer. A node of release 0.3.0 does not.
+    /// Those that answer.
     pub timings: BTreeMap<String, Timings>,
     /// Those whose clock is wrong.
     pub wrong_clocks: BTreeSet<String>,

@@ -21,8 +21,7 @@ const LAG_MAX: u64 = 64;
 pub struct Listed {
     /// The ids in `stream.cluster.peers`.
     pub brokers: BTreeSet<String>,
-    /// `stream.replicas`, if the file sets it. Release 0.1.0 does not announce it.
-    #[serde(default)]
+    /// `stream.replicas`, if the file sets it.
     pub replicas: Option<u8>,
 }
 

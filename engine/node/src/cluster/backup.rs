@@ -59,8 +59,6 @@ pub(crate) enum Error {
     Keys(String),
     #[error("no safe floor for the fencing tokens: {0}")]
     Clock(String),
-    #[error("nodes of release 0.1.0 would serve a store that is partly restored: {}", .0.join(", "))]
-    OlderNodes(Vec<String>),
     #[error("another restore is writing to this store")]
     Running,
     #[error("another restore has taken this store over")]

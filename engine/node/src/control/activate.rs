@@ -216,9 +216,6 @@ impl From<Error> for ActivateError {
     }
 }
 
-/// The field of a node's presence that names the newest document version that its build knows.
-pub const COMPANY_VERSION: &str = "company_version";
-
 /// The room that a sealed body leaves in a record. The copy for an undo has a header line before the body.
 const COPY_HEADER_BYTES: usize = 1536;
 

@@ -27,9 +27,6 @@ use crate::runtime::Applied;
 
 const REHEARSAL_SUBJECT: &str = "config.rehearse";
 
-/// Up to this version of a document, a rehearsal asks all nodes without checking their builds, as release 0.2.0 does.
-const UNCHECKED_VERSION_MAX: u32 = 2;
-
 /// How long the nodes have to answer about a small document.
 const REPLY_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
@@ -123,10 +120,7 @@ impl Control {
 pub(crate) async fn rehearse(Control(shared): &Control, document: &Value) -> Result<Rehearsed, ActivateError> {
     let company = accept(document)?;
     // An older node would ignore a new field, and report what it then misses.
-    let version = coordproto::company::version(document);
-    if version > UNCHECKED_VERSION_MAX {
-        shared.check_builds(version).await?;
-    }
+    shared.check_builds(coordproto::company::version(document)).await?;
     let content = Content::new("", document);
     let body = seal_document(&shared.deps.keyring, &content)?;
     let within = reply_timeout(&content);

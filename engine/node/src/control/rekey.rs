@@ -24,9 +24,6 @@ use crate::plane::ask::json;
 use crate::plane::on;
 use crate::seal::{Keyring, fleet, sealed_with};
 
-/// The field of a node's presence that names the keys it can open.
-pub const KEY_IDS: &str = "key_ids";
-
 /// The subject on which nodes are asked to seal their own history.
 const REKEY_SUBJECT: &str = "rekey";
 

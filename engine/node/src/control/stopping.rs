@@ -25,10 +25,6 @@ use crate::seal::sealed_with;
 use crate::seal::source::JOIN_ID;
 use crate::status::margin;
 
-/// The field of a node's presence that names the nodes whose brokers keep the fleet's records.
-/// Empty: other brokers keep them.
-pub const BROKERS: &str = "brokers";
-
 /// The subject on which a node is asked to stop.
 const DRAIN_SUBJECT: &str = "drain";
 
@@ -276,7 +272,7 @@ impl SharedControl {
         let Dependencies { env, plane: plane @ Plane::Nats(_), .. } = &self.deps else { return Vec::new() };
         let staying =
             brokers.iter().filter(|broker| *broker != node && present.contains_key(*broker)).cloned().collect();
-        let links = margin::links(env, plane, &staying, present).await;
+        let links = margin::links(env, plane, &staying).await;
         let reason = |(a, b)| match links.between(a, b) {
             Some(true) => None,
             Some(false) => Some(no(format!("the members that stay cannot reach each other: {a} and {b} have no link"))),

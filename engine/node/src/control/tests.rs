@@ -115,7 +115,8 @@ impl Fleet {
 
     /// Starts a node on its own data, which stays when it ends.
     async fn node_with(&self, name: &str, set: impl FnOnce(&mut Options), keyring: Keyring) -> Node {
-        let (env, store, presence) = self.presence(name, json!({"key_ids": keyring.key_ids()})).await;
+        let about = json!({"key_ids": keyring.key_ids(), "company_version": coordproto::company::VERSION});
+        let (env, store, presence) = self.presence(name, about).await;
         let script = |stage| Script { env: env.clone(), stage, does: Arc::default(), asked: Arc::default() };
         let (build, after) = (script(Stage::Tools), script(Stage::Mailboxes));
         let variables: Arc<Mutex<BTreeMap<String, String>>> = Arc::default();

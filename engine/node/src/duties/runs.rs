@@ -28,8 +28,6 @@ pub(crate) struct Gathered {
     pub(crate) runs: Vec<Run>,
     /// The nodes whose histories were read.
     pub(crate) nodes: BTreeSet<String>,
-    /// The live nodes of release 0.1.0, which record no runs.
-    pub(crate) older: Vec<String>,
     /// The client nodes with an id of their own making that gave no answer. Only the data nodes' copies have their runs.
     pub(crate) silent: Vec<String>,
 }
@@ -70,13 +68,7 @@ pub(crate) async fn gather(
         if let Some(node) = only.filter(|node| !live.contains_key(*node)) {
             return Err(Error::NoSuchNode(node.to_owned()));
         }
-        for (id, about) in live.into_iter().filter(|(id, _)| id != own && only.is_none_or(|only| only == id)) {
-            if about.reports_faults() {
-                missing.insert(id);
-            } else {
-                all.older.push(id);
-            }
-        }
+        missing.extend(live.into_keys().filter(|id| id != own && only.is_none_or(|only| only == id)));
     }
     if only.is_none_or(|only| only == own) {
         all.runs = read(local, own, question).await?;
@@ -177,7 +169,7 @@ mod tests {
     async fn runs_of_all_live_nodes_are_merged_and_a_silent_node_makes_them_unknown() {
         let (env, dir) = (Env::seeded(1), tempfile::tempdir().unwrap());
         let (memory, at) = (Memory::new(env.clone()), |second| Timestamp::from_second(second).unwrap());
-        let start = async |name: &str, about, runs: &[(&str, &str, i64)]| {
+        let start = async |name: &str, runs: &[(&str, &str, i64)]| {
             let (node, lease_ttl) = (Some(name.to_owned()), Duration::from_secs(3600));
             let options = coordination::Options { node, prefix: "t".to_owned(), replicas: 1, lease_ttl };
             let store = Coordination::open(env.clone(), &kit::AnyStore::new(memory.clone()), options).await.unwrap();
@@ -187,14 +179,10 @@ mod tests {
                 let run = ScheduledRun { id, schedule, seat, due_at: at(0), fired_at: at(*second) };
                 local.record_run(&run).await.unwrap();
             }
-            (store.announce(about).await.unwrap(), Plane::Test(store), local)
+            (store.announce(json!({"roles": ["workers"]})).await.unwrap(), Plane::Test(store), local)
         };
-        let n1 =
-            start("n1", json!({"company_version": 2, "faults": []}), &[("ada", "report", 1), ("bob", "report", 3)])
-                .await;
-        let n2 =
-            start("n2", json!({"company_version": 2, "faults": []}), &[("ada", "report", 2), ("ada", "tidy", 4)]).await;
-        let _older = start("n3", json!({"company_version": 1}), &[]).await;
+        let n1 = start("n1", &[("ada", "report", 1), ("bob", "report", 3)]).await;
+        let n2 = start("n2", &[("ada", "report", 2), ("ada", "tidy", 4)]).await;
         let ask = async |only, change: &dyn Fn(&mut Question)| {
             let mut question = Question::default();
             question.limit = 10;
@@ -202,25 +190,25 @@ mod tests {
             let all = gather(&env, &n1.1, &n1.2, &question, only).await.map_err(|error| error.to_string())?;
             let runs: Vec<_> =
                 all.runs.iter().map(|run| format!("{}@{}", run.node, run.fired_at.as_second())).collect();
-            Ok::<_, String>(format!("{}; older: {}", runs.join(" "), all.older.join(" ")))
+            Ok::<_, String>(runs.join(" "))
         };
         assert_eq!(ask(None, &|_| {}).await.unwrap_err(), "the runs of these live nodes are unknown: n2");
-        assert_eq!(ask(Some("n1"), &|_| {}).await.unwrap(), "n1@3 n1@1; older: ");
+        assert_eq!(ask(Some("n1"), &|_| {}).await.unwrap(), "n1@3 n1@1");
         assert_eq!(ask(Some("n9"), &|_| {}).await.unwrap_err(), "no live node has the id n9");
 
         let _answering = tasks::spawn(answer(env.clone(), n2.1.broadcast().clone(), n2.2.clone(), "n2".to_owned()));
         env.sleep(Duration::from_secs(1)).await;
-        assert_eq!(ask(None, &|_| {}).await.unwrap(), "n2@4 n1@3 n2@2 n1@1; older: n3");
-        assert_eq!(ask(Some("n2"), &|_| {}).await.unwrap(), "n2@4 n2@2; older: ");
+        assert_eq!(ask(None, &|_| {}).await.unwrap(), "n2@4 n1@3 n2@2 n1@1");
+        assert_eq!(ask(Some("n2"), &|_| {}).await.unwrap(), "n2@4 n2@2");
         let page = |question: &mut Question| (question.before, question.limit) = (Some(at(4)), 2);
-        assert_eq!(ask(None, &page).await.unwrap(), "n1@3 n2@2; older: n3");
+        assert_eq!(ask(None, &page).await.unwrap(), "n1@3 n2@2");
         let one =
             |question: &mut Question| (question.seat, question.schedule) = (Some("ada".into()), Some("report".into()));
-        assert_eq!(ask(None, &one).await.unwrap(), "n2@2 n1@1; older: n3");
+        assert_eq!(ask(None, &one).await.unwrap(), "n2@2 n1@1");
 
         // This client node answers no question, like one that was killed.
         let id = coordproto::presence::transient_id("pool", 0);
-        let client = start(&id, json!({"company_version": 4, "faults": []}), &[("eve", "report", 5)]).await;
+        let client = start(&id, &[("eve", "report", 5)]).await;
         let _keeping = [(&n1, "n1"), (&n2, "n2")].map(|((_, plane, local), name)| {
             tasks::spawn(keep_copies(env.clone(), plane.broadcast().clone(), local.clone(), name.to_owned()))
         });
@@ -228,7 +216,7 @@ mod tests {
         send_copy(&client.1, client.2.runs(1).await.unwrap().remove(0)).await;
         let are_kept = async || n1.2.runs(9).await.unwrap().len() + n2.2.runs(9).await.unwrap().len() == 6;
         kit::Wait::new(&env, Duration::from_secs(60)).until("both keep a copy", are_kept).await;
-        assert_eq!(ask(None, &|_| {}).await.unwrap(), format!("{id}@5 n2@4 n1@3 n2@2 n1@1; older: n3"));
+        assert_eq!(ask(None, &|_| {}).await.unwrap(), format!("{id}@5 n2@4 n1@3 n2@2 n1@1"));
         assert!(ask(Some(&id), &|_| {}).await.is_err());
     }
 }

@@ -35,7 +35,6 @@ impl From<Error> for ApiError {
                 .hint("start the nodes with an empty store, without their old databases, and without --company"),
             Error::Keys(_) => new(StatusCode::CONFLICT, "key_missing"),
             Error::Clock(_) => new(StatusCode::CONFLICT, "no_floor"),
-            Error::OlderNodes(_) => new(StatusCode::CONFLICT, "older_nodes").hint("stop or upgrade these nodes first"),
             Error::Superseded => new(StatusCode::CONFLICT, "restore_superseded"),
             Error::Unfinished(_) => new(StatusCode::CONFLICT, "restore_unfinished")
                 .hint("wait for `crewlet restore`, or run it again if it has ended"),

@@ -88,7 +88,7 @@ impl From<ActivateError> for ApiError {
         match error {
             ActivateError::Problems(problems) => new(StatusCode::UNPROCESSABLE_ENTITY, "invalid_company")
                 .listing(problems.shown().iter().map(|problem| Problem::rule(&problem.path, &problem.rule))),
-            ActivateError::OlderNodes(_) => new(StatusCode::CONFLICT, "older_nodes").hint("upgrade these nodes first. Release 0.2.0 lacks `budget.reserve`, `templates`, and an integration's `events` and `conversation`. Release 0.3.0 lacks `concurrent_conversations`, `require_conversation`, `remember_shared_calls`, `ignore` and `own_posts`. Release 0.4.0 lacks `remember_calls` and `follow_threads`"),
+            ActivateError::OlderNodes(_) => new(StatusCode::CONFLICT, "older_nodes").hint("upgrade these nodes first"),
             ActivateError::Text(_) => new(StatusCode::BAD_REQUEST, "invalid_document"),
             ActivateError::Advanced { current } => ApiError {
                 current_revision_id: Some(current.into()),

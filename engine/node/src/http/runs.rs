@@ -55,15 +55,12 @@ pub(super) async fn runs(
     question.seat = seat;
     question.schedule = schedule;
     let gathered = Box::pin(gather(env, plane, local, &question, node.as_deref())).await;
-    let Gathered { runs, nodes, older, silent } = gathered.map_err(|error| match error {
+    let Gathered { runs, nodes, silent } = gathered.map_err(|error| match error {
         Error::NoSuchNode(_) => ApiError::new(StatusCode::NOT_FOUND, "no_such_node").detail(error.to_string()),
         Error::Unanswered(_) => ApiError::unavailable(error).hint("try again, or select one node"),
         Error::Fleet(error) => ApiError::unavailable(error),
         Error::Local(error) => error.into(),
     })?;
-    if !older.is_empty() {
-        warnings.add(format!("these nodes run release 0.1.0, which records no runs: {}", older.join(", ")));
-    }
     if !silent.is_empty() {
         let silent = silent.join(", ");
         warnings.add(format!("only the data nodes' copies show the runs of these silent client nodes: {silent}"));

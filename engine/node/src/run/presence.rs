@@ -141,7 +141,6 @@ pub(super) fn with_fixed_fields(
     presence.max_concurrent = Some(file.max_concurrent);
     presence.started_at = Some(env.wall());
     presence.version = Some(env!("CARGO_PKG_VERSION").to_owned());
-    presence.binds = Some(true);
     presence.company_version = Some(company::VERSION);
     presence.brokers = Some(brokers.iter().cloned().collect());
     presence.replicas = replicas;

@@ -30,10 +30,9 @@ pub(crate) struct Survey {
 }
 
 /// The links between these members, as the members see them now.
-pub(crate) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>, present: &Nodes) -> Links {
-    let is_old = |member: &&String| present.get(*member).is_none_or(|about| !about.reports_faults());
+pub(crate) async fn links(env: &Env, plane: &Plane, members: &BTreeSet<String>) -> Links {
     let is_complete = |links: &Links| pairs(members).all(|(a, b)| links.between(a, b).is_some());
-    links::ask(env, plane.broadcast(), members.iter().filter(is_old).cloned().collect(), is_complete).await
+    links::ask(env, plane.broadcast(), is_complete).await
 }
 
 /// The margin alone, without a reading of the seats.
@@ -81,7 +80,7 @@ pub(crate) async fn survey(env: &Env, plane: &Plane, node: &str, present: &Nodes
     let replicas: BTreeSet<&String> = buckets.iter().flat_map(|(_, current)| current).collect();
     let live: BTreeSet<String> =
         members.iter().filter(|member| replicas.contains(member) || present.contains_key(*member)).cloned().collect();
-    let links = links(env, plane, &live, present).await;
+    let links = links(env, plane, &live).await;
 
     // The members are a group too: they elect the leader that every listing needs.
     let groups = || buckets.iter().map(|(size, current)| (*size, current)).chain(listed.map(|size| (size, &live)));

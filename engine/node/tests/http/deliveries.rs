@@ -90,14 +90,14 @@ async fn dead_letter_is_listed_and_replayed() {
 }
 
 #[tokio::test]
-async fn concurrent_conversations_beside_an_older_node_is_refused_by_name() {
+async fn field_that_a_node_does_not_know_is_refused_and_names_the_node() {
     let node = Served::start().await;
     let document = json!({"name": "acme", "roles": {"ada": {"concurrent_conversations": 32}}});
-    node._presence.describe(json!({ control::COMPANY_VERSION: 3 })).await.unwrap();
+    node._presence.describe(json!({"company_version": 3})).await.unwrap();
     let (status, refused) = node.put(&document).await;
     assert_eq!((status, &refused["error"]), (StatusCode::CONFLICT, &json!("older_nodes")));
-    assert!(["n1", "concurrent_conversations"].iter().all(|name| refused.to_string().contains(name)), "{refused}");
-    node._presence.describe(json!({ control::COMPANY_VERSION: 4 })).await.unwrap();
+    assert!(refused["detail"].as_str().unwrap().ends_with("that of n1"), "{refused}");
+    node._presence.describe(json!({"company_version": 4})).await.unwrap();
     assert_eq!(node.put(&document).await.0, StatusCode::CREATED);
 }
 
@@ -122,7 +122,6 @@ async fn seat_that_requires_a_conversation_refuses_a_message_without_a_key() {
 /// A node with the integrations `i` and `j` of GitHub and `chat` of Slack. All have the secret `s`. No node verifies.
 async fn with_integrations() -> Served {
     let node = Served::start().await;
-    node._presence.describe(json!({ control::COMPANY_VERSION: coordproto::company::VERSION })).await.unwrap();
     let with = |scheme| json!({"seat": "ada", "signing_secret": "s", "scheme": scheme});
     let integrations = json!({"i": with("github"), "j": with("github"), "chat": with("slack")});
     let activated = node.put(&json!({"name": "acme", "integrations": integrations, "roles": {"ada": {}}})).await.1;

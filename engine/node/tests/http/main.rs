@@ -95,9 +95,9 @@ impl Served {
             lease_ttl: Duration::from_secs(45),
         };
         let store = Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap();
-        let Acquire::Held(presence) =
-            store.announce(json!({"roles": ["seats"], "key_ids": ["k1"], "brokers": ["n1"]})).await.unwrap()
-        else {
+        let version = coordproto::company::VERSION;
+        let about = json!({"roles": ["seats"], "key_ids": ["k1"], "brokers": ["n1"], "company_version": version});
+        let Acquire::Held(presence) = store.announce(about).await.unwrap() else {
             panic!("the node is alone");
         };
         let dir = tempfile::tempdir().unwrap();

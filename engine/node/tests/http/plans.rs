@@ -49,10 +49,10 @@ async fn plan_refuses_a_document_that_apply_refuses_as_too_large() {
     assert_eq!(node.put(&document).await, planned);
 }
 
-/// The node of these tests announces no document version, as the oldest builds do.
 #[tokio::test]
 async fn plan_warns_of_nodes_that_are_too_old_for_the_document() {
     let node = Served::start().await;
+    node._presence.describe(json!({"company_version": 1})).await.unwrap();
     let (exit, _, messages) = run(&node, &["config", "plan", "-"], "name: one\nroles: {ada: {body: {seed: 1}}}").await;
     assert!(exit == 0 && messages.contains("warning: the document needs a newer build than that of n1"), "{messages}");
 }
@@ -87,7 +87,6 @@ async fn listing_of_revisions_has_50_by_default_and_counts_all() {
     for n in 0..55 {
         assert_eq!(node.put(&company(&format!("c{n}"))).await.0, StatusCode::CREATED);
     }
-    // A script for release 0.1.0 may step by 50 without a limit.
     for (query, count) in [("", 50), ("?offset=50", 5), ("?limit=5000", 55), ("?limit=20&offset=40", 15)] {
         let page = node.get(&format!("/config/revisions{query}")).await.1;
         assert_eq!((page["revisions"].as_array().unwrap().len(), &page["total"]), (count, &json!(55)), "{query}");

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use coordproto::backup::marker::{Marker, Phase};
 use coordproto::backup::{BUCKETS, Cursor, Manifest, REVISIONS, Restored, floor, frame, records};
 use coordproto::key::Key;
-use coordproto::lease::PROTOCOL;
 use coordproto::record::config::{PointerRecord, body_key};
 use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, POSITIONS, Slot};
 use engine::Coordination;
@@ -18,7 +17,7 @@ use futures_util::future::try_join_all;
 
 use super::hold::{Found, Hold};
 use super::{Buckets, Error, Site, bucket, pages, slot_of};
-use crate::plane::{node_of, on};
+use crate::plane::on;
 use crate::seal::{SealError, fleet};
 
 pub(super) async fn begin(site: &Site, run: u64, manifest: &Manifest) -> Result<(), Error> {
@@ -60,7 +59,6 @@ async fn begin_in<S: Store>(
         });
     }
     check_keys(site, manifest)?;
-    check_nodes(store).await?;
     hold.marker.floor = floor::choose(site.env.wall(), manifest.ended_at, manifest.highest).map_err(Error::Clock)?;
 
     hold.save().await?;
@@ -125,17 +123,6 @@ fn check_keys(site: &Site, Manifest { keys, .. }: &Manifest) -> Result<(), Error
         }
     }
     Ok(())
-}
-
-/// Refuses nodes that do not know the marker.
-async fn check_nodes<S: Store>(store: &Coordination<S>) -> Result<(), Error> {
-    let nodes = match store.list("node").await {
-        Ok(nodes) => nodes,
-        Err(engine::Error::Unknown(unknown)) => return Err(unknown.into()),
-        Err(error) => return Err(Error::Invalid(error.to_string())),
-    };
-    let older: Vec<_> = nodes.iter().filter(|node| node.protocol < PROTOCOL).map(|node| node_of(&node.owner)).collect();
-    if older.is_empty() { Ok(()) } else { Err(Error::OlderNodes(older)) }
 }
 
 /// Removes what an earlier attempt has left in a bucket.

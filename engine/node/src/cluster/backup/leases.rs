@@ -66,7 +66,7 @@ async fn read<B: Bucket>(buckets: &Buckets<B>) -> Result<Vec<Carried>, Error> {
 pub(crate) async fn import(site: &Site, dir: &Path) -> Result<(), Error> {
     let path = dir.join(FILE);
     let held: Vec<Carried> = match fs::read(&path).and_then(|json| Ok(serde_json::from_slice(&json)?)) {
-        // Release 0.3.0 has made the export.
+        // An export that release 0.3.0 has left on the disk has no leases.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => read.map_err(Error::io(&path))?,
     };

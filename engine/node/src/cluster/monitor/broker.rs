@@ -82,7 +82,7 @@ async fn look_at_links(
     if let Some(plane) = plane.filter(|_| !silent.is_empty() && !linked.is_empty()) {
         let is_complete =
             |links: &Links| linked.iter().all(|by| silent.iter().all(|member| links.between(by, member).is_some()));
-        seen = links::ask(&options.env, plane.broadcast(), BTreeSet::new(), is_complete).await;
+        seen = links::ask(&options.env, plane.broadcast(), is_complete).await;
     }
     let handshake = own.certificates.as_ref().and_then(|routes| routes.failed_handshake(HANDSHAKE_NAMED_FOR));
     let handshake =

@@ -160,7 +160,7 @@ impl Due {
                 let is_current = stream.group.replicas.iter().any(|replica| replica.name == to && replica.current);
                 is_current && (self.gathers || self.unfit.contains_key(leader))
             }
-            // The node of the chosen member may be away, or of an older release.
+            // The node of the chosen member may be away.
             Some(leader) => self.unfit.contains_key(leader) && (to == node || !all.timings.contains_key(&to)),
             None => false,
         };

@@ -2,11 +2,10 @@
 //!
 //! Uses the fleet's broadcast, which needs no quorum. Tests: `engine/node/tests/node/faults/links.rs`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::cluster::{LINK_MISSING, LINKS, Links, LinksQuestion, Reach};
+use coordproto::cluster::{LINK_MISSING, LINKS, Links, Reach};
 use coordproto::fault::Kind;
 use engine::broadcast::Broadcast;
 use engine::broker::System;
@@ -27,19 +26,12 @@ const FRESH_FOR: Duration = Duration::from_secs(1);
 const LOSSY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Collects answers until they are complete, or the time is over. A link without an answer is unknown.
-pub(crate) async fn ask(
-    env: &Env,
-    broadcast: &Broadcast,
-    routes_of: BTreeSet<String>,
-    is_complete: impl Fn(&Links) -> bool,
-) -> Links {
+pub(crate) async fn ask(env: &Env, broadcast: &Broadcast, is_complete: impl Fn(&Links) -> bool) -> Links {
     let mut links = Links::default();
-    let mut question = LinksQuestion::default();
     if is_complete(&links) {
         return links;
     }
-    question.routes_of = routes_of;
-    match Topic(env, broadcast, LINKS).ask_all(json(&question), ANSWER_WITHIN).await {
+    match Topic(env, broadcast, LINKS).ask_all(bytes::Bytes::new(), ANSWER_WITHIN).await {
         Ok(mut answers) => {
             while !is_complete(&links)
                 && let Some(answer) = answers.next().await
@@ -57,10 +49,9 @@ pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broad
     let env = &options.env;
     let last = &Mutex::new(None::<(Instant, Reach)>);
     let failed = |unknown: Unknown| tracing::debug!(%unknown, "links_unknown");
-    let answer = |question: bytes::Bytes| async move {
-        let question: LinksQuestion = serde_json::from_slice(&question).ok()?;
+    let answer = |_question: bytes::Bytes| async move {
         let fresh = last.lock().clone().filter(|(at, _)| env.now().since(*at) < FRESH_FOR);
-        let mut reach = match fresh {
+        let reach = match fresh {
             Some((_, reach)) => reach,
             None => {
                 let mut reach = Reach::default();
@@ -71,13 +62,6 @@ pub(super) async fn answer(options: &Options, system: &System, broadcast: &Broad
                 reach
             }
         };
-        for member in question.routes_of {
-            if reach.reached.get(&member) == Some(&true)
-                && let Ok(routes) = system.routes_of(&member).await
-            {
-                reach.routes.insert(member, routes);
-            }
-        }
         Some(json(&reach))
     };
     Topic(env, broadcast, LINKS).serve(answer, failed).await;

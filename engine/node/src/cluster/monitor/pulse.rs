@@ -25,7 +25,7 @@ pub(super) struct Pulse {
 }
 
 impl Pulse {
-    /// Whether a node's last message was in time. A node of release 0.1.0 sends none.
+    /// Whether a node's last message was in time.
     pub(super) fn hears(&self, node: &str) -> bool {
         self.heard.contains_key(node)
     }

@@ -208,11 +208,14 @@ async fn older_apply_leaves_a_newer_own_revision() {
 async fn document_of_a_newer_version_is_refused_beside_older_builds() {
     let fleet = Fleet::new();
     let nodes = [fleet.node("n1").await, fleet.node("n2").await];
+    for node in &nodes {
+        node._presence.describe(json!({"company_version": 1})).await.unwrap();
+    }
     let refused = nodes[0].control.0.check_builds(2).await.unwrap_err();
     assert!(matches!(&refused, ActivateError::OlderNodes(nodes) if *nodes == ["n1", "n2"]), "{refused}");
     nodes[0].control.0.check_builds(1).await.unwrap();
     for node in &nodes {
-        node._presence.describe(json!({ crate::control::COMPANY_VERSION: 2 })).await.unwrap();
+        node._presence.describe(json!({"company_version": 2})).await.unwrap();
     }
     nodes[0].control.0.check_builds(2).await.unwrap();
     for (field, value) in [("templates", json!({"desk": {}})), ("budget", json!({"day": 5, "reserve": true}))] {
@@ -222,11 +225,10 @@ async fn document_of_a_newer_version_is_refused_beside_older_builds() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn new_field_is_refused_while_a_node_of_the_first_release_runs() {
+async fn new_field_is_refused_until_every_node_knows_it() {
     let fleet = Fleet::new();
     let (new, old) = (fleet.node("n1").await, fleet.node("n2").await);
-    let knows = |version: u32| json!({ crate::control::COMPANY_VERSION: version });
-    new._presence.describe(knows(coordproto::company::VERSION)).await.unwrap();
+    let knows = |version: u32| json!({"company_version": version});
     old._presence.describe(knows(1)).await.unwrap();
     new.apply("one").await;
     let document = json!({"name": "two", "roles": {"ada": {"tools": []}}});

@@ -54,7 +54,7 @@ pub(super) async fn members(parts: &Parts, readings: &Readings, mut present: wat
     }
 }
 
-/// `None` if a node names a fault that may concern the brokers.
+/// `None` if a node names a fault that may concern the brokers, or if its faults are unknown.
 fn calm_layout(nodes: &Nodes) -> Option<Layout> {
     let is_apart = |fault: &Fault| {
         matches!(
@@ -68,10 +68,7 @@ fn calm_layout(nodes: &Nodes) -> Option<Layout> {
                 | Kind::ReferenceMissing
         )
     };
-    let is_calm = |about: &Presence| match &about.faults {
-        Some(faults) => faults.iter().all(is_apart),
-        None => !about.reports_faults(),
-    };
+    let is_calm = |about: &Presence| about.faults.as_ref().is_some_and(|faults| faults.iter().all(is_apart));
     let layout = || nodes.iter().map(|(id, about)| (id.clone(), about.brokers.clone())).collect();
     nodes.values().all(is_calm).then(layout)
 }

@@ -178,11 +178,11 @@ function unreportedItems(fleet, needsCompany) {
     fleet.braked === null && "It is unknown which seats wait after crashes.",
     fleet.inbox_full === null && "It is unknown whether the inbox is full.",
     !fleet.nodes.some(({ id }) => id === fleet.this_node) && `Node ${fleet.this_node} is not in the fleet's list.`,
-    mute.length > 0 && `${subject("node", mute.map(({ id }) => id), "reports", "report")} no faults or waits, as release 0.1.0 does.`,
+    mute.length > 0 && `${subject("node", mute.map(({ id }) => id), "reports", "report")} no faults or waits.`,
   ].filter((line) => line !== false);
   return details.length === 0 ? [] : [{
     key: "unreported", level: "unknown", title: "A part of the fleet's state is unknown", details,
-    advice: "The page reads it again. For an older node, read its own /health.", commands: [crewlet("fleet")],
+    advice: "The page reads it again. If a node stays unknown, read its own /health.", commands: [crewlet("fleet")],
   }];
 }
 

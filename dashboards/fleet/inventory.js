@@ -31,15 +31,14 @@ export function versions(fleet) {
 }
 
 /**
- * A node of an earlier release reports no rate, so the sum is then a lower bound.
+ * The sum is unknown if one node's rate is.
  * @param {Fleet} fleet
  * @returns {Fact}
  */
 export function throughput(fleet) {
   const workers = liveNodes(fleet).filter(({ roles }) => roles?.includes("seats") ?? true);
   const rates = workers.flatMap(({ id }) => inventoryOf(fleet, id)?.turns_per_minute ?? []), sum = count(rates.reduce((a, b) => a + b, 0));
-  if (rates.length === workers.length) return [sum, "in the last minute"];
-  return rates.length === 0 ? [null, null] : [`≥ ${sum}`, `in the last minute; unknown on ${plural(workers.length - rates.length, "node")}`];
+  return rates.length === workers.length ? [sum, "in the last minute"] : [null, null];
 }
 
 /**

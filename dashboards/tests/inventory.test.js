@@ -16,7 +16,7 @@ test("an unknown backup differs from none", () => {
 
 test("throughput counts live nodes with seats, and never an unknown rate as zero", () => {
   const sum = (a, b, silent) => throughput(fleet({ nodes: { n1: { turns_per_minute: a }, n2: { turns_per_minute: b } } }, silent))[0];
-  assert.deepEqual([sum(3, 4), sum(0, 0), sum(3, null), sum(null, null), sum(3, 4, { n2: 30 })], ["7", "0", "≥ 3", null, "3"]);
+  assert.deepEqual([sum(3, 4), sum(0, 0), sum(3, null), sum(null, null), sum(3, 4, { n2: 30 })], ["7", "0", null, null, "3"]);
 });
 
 test("mixed versions are counted", () => {

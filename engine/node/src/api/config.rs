@@ -14,7 +14,7 @@ pub struct Active {
     /// The fencing epoch. Every activation has a higher one.
     pub epoch: u64,
     pub warnings: Vec<String>,
-    /// What an undo has ended. Absent for other activations, and before release 0.5.0.
+    /// What an undo has ended. Absent for other activations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub undone: Option<Undone>,
@@ -56,8 +56,8 @@ pub struct Confirmed {
 #[schema(as = Revisions)]
 pub struct Rows {
     pub revisions: Vec<Row>,
-    /// How many the node has, on all pages. A node of release 0.1.0 does not say.
-    pub total: Option<u32>,
+    /// How many the node has, on all pages.
+    pub total: u32,
 }
 
 /// A revision with its document.

@@ -167,9 +167,7 @@ pub struct FleetView {
 pub struct FleetReport {
     #[serde(flatten)]
     pub fleet: FleetView,
-    /// The faults that each node knows of, by its id. A node of release 0.1.0 has no entry.
-    #[serde(default)]
-    #[schema(required = true)]
+    /// The faults that each node knows of, by its id. A node whose faults are unknown has no entry.
     pub faults: BTreeMap<String, Vec<Fault>>,
     /// The roles that no live node has now. Null if that is unknown. One that lasts becomes the fault `role_missing`.
     pub missing_roles: Option<Vec<MissingRole>>,
@@ -211,7 +209,7 @@ pub struct BackupAge {
     pub age_seconds: Option<u64>,
 }
 
-/// A node's addresses and throughput. Releases before 0.3.0 report none of them.
+/// A node's addresses and throughput.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct NodeInventory {
     /// Its part in the embedded cluster: `member`, `client`, or `broker` for a broker without records. Otherwise null.

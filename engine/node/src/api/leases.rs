@@ -79,7 +79,6 @@ pub struct ReleasedLease {
 pub struct LeaseList {
     pub leases: Vec<ListedLease>,
     /// The `after` of the next request, through any node.
-    #[serde(default)]
     pub version: String,
 }
 

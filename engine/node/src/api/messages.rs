@@ -18,8 +18,6 @@ pub struct Message {
     /// A message with the same id is delivered once. By default the node draws an id.
     pub id: Option<String>,
     /// The key of its conversation, at most 200 bytes. Messages without a key share their turns and one history.
-    // An older node refuses the field, also as null.
-    #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub conversation: Option<ConversationKey>,
 }
@@ -53,7 +51,7 @@ pub struct MessageState {
 pub struct OutcomeView {
     pub end: End,
     pub at: Timestamp,
-    /// The agent's reply. Null without a reply, or if release 0.1.0 ran the turn.
+    /// The agent's reply. Null if none is stored.
     pub reply: Option<String>,
     /// The length of the whole reply, if `reply` has only its beginning.
     pub reply_bytes: Option<u64>,
@@ -116,7 +114,7 @@ pub struct ConversationLog {
 pub struct Erased {
     /// The seats that had a history of the conversation.
     pub seats: Vec<String>,
-    /// What `all=true` erased beside the histories. A node of release 0.3.0 ignores that parameter, and omits this.
+    /// What `all=true` erased beside the histories. Absent without that parameter.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub all: Option<ErasedWork>,

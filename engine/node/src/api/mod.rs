@@ -1,6 +1,5 @@
 //! The requests and replies of the HTTP API, with one file for each resource. The server, the commands and the client share them.
 //!
-//! A reply must also read as an older release wrote it, so a later field is optional or has a default.
 //! Tests: `loadgen/tests/surface`, which reads raw JSON, because shared types would hide a renamed field.
 
 pub mod budgets;

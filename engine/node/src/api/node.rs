@@ -41,8 +41,6 @@ pub struct Health {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub inbox_full: Vec<Full>,
     /// The faults that the node knows of.
-    #[serde(default)]
-    #[schema(required = true)]
     pub faults: Vec<Fault>,
     /// What the node cannot check about its broker. The status does not cover it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -36,7 +36,7 @@ pub(crate) struct TurnEnded {
     pub(crate) seat: String,
     /// The senders of its deliveries.
     pub(crate) from: BTreeSet<String>,
-    /// The ids of its deliveries. An event of release 0.1.0 lacks them.
+    /// The ids of its deliveries. A stored event of release 0.1.0 lacks them.
     #[schema(required = false)]
     pub(crate) deliveries: Vec<String>,
     /// The provider's answers.

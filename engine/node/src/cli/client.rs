@@ -260,12 +260,6 @@ impl Client {
             return Ok(None);
         }
         let text = response.text().await.unwrap_or_default();
-        // Release 0.1.0 takes `stream` for the id of an event.
-        if serde_json::from_str(&text).is_ok_and(|answer: ApiError| answer.error == "no_such_event") {
-            tell!("crewlet: {} runs an older version of crewlet, which has no stream of events", self.address());
-            tell!("  Upgrade the node, or list its events without --follow.");
-            return Err(Exit::Failed);
-        }
         Err(refused(status, &text))
     }
 

@@ -217,7 +217,8 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
             let page = client.get::<Rows>("/config/revisions", &query).await?;
             print(output, &page, describe_revisions);
             let next = u64::from(offset) + page.read.revisions.len() as u64;
-            if let Some(total) = page.read.total.filter(|total| next < u64::from(*total)) {
+            let total = page.read.total;
+            if next < u64::from(total) {
                 tell!("The node has {total} revisions. `--offset {next}` lists the next page.");
             }
         }
@@ -330,12 +331,7 @@ async fn apply(mut client: Client, connection: &Connection, args: Apply, verb: V
     let mut headers = args.expected.request()?.headers;
     let summary = HeaderValue::from_bytes(summary.as_bytes()).map_err(|_| usage("--summary is one line of text"))?;
     headers.insert(HeaderName::from_static("x-summary"), summary);
-    let sent = document.send(client, (Method::PUT, "/config"), &query, headers).await;
-    // Release 0.1.0 has no `fields` in a plan, and refuses `if_changed` without a reason.
-    if matches!(sent, Err(Exit::Usage)) && verb == Verb::Import && plan.written.get("fields").is_none() {
-        tell!("  The node runs an older version of crewlet, which cannot import. Use `crewlet config apply`.");
-    }
-    let Answer { written, read } = sent?;
+    let Answer { written, read } = document.send(client, (Method::PUT, "/config"), &query, headers).await?;
     let Some(read) = read else { return unchanged(client, output, &args.wait).await };
     let activated: Answer<Active> = Answer { written, read };
     print(output, &activated, describe_activation);

@@ -59,11 +59,7 @@ impl Tenure {
             })
         };
         let path = format!("/leases/{}/{action}", segment(name));
-        client.ask_explained(reqwest::Method::POST, &path, request, explain).await.inspect_err(|exit| {
-            if *exit == Exit::Failed {
-                tell!("  A node of release 0.2.0 cannot {action} a lease, and answers 404. Ask a newer node.");
-            }
-        })
+        client.ask_explained(reqwest::Method::POST, &path, request, explain).await
     }
 }
 

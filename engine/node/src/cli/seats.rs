@@ -71,7 +71,6 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
         Command::Send { seat, text, conversation, wait } => {
             let text = if text == "-" { piped()? } else { text };
             let request = match conversation {
-                // An older node refuses an unknown field, and would ignore an unknown parameter.
                 Some(_) => Request::json(&Message { text, id: None, conversation }),
                 None => Request { body: text.into_bytes(), ..Request::default() },
             };
@@ -80,7 +79,7 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
                 let id = &accepted.read.id;
                 return answer::show(&client, output, &seat, id, &wait).await.inspect_err(|exit| {
                     if *exit != Exit::Unknown {
-                        tell!("  The message is stored as {id}: do not send it again. A node of release 0.1.0 shows no reply, and 0.2.0 no final one.");
+                        tell!("  The message is stored as {id}: do not send it again.");
                     }
                 });
             }

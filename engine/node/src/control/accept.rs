@@ -11,7 +11,7 @@ use super::document::{Content, TEXT_BYTES_MAX};
 use crate::seal::Keyring;
 
 /// The largest document after compression, in bytes. A record holds it with the longest summary, an envelope and a copy's line.
-/// Release 0.1.0 stores 1,043,456 bytes with the summary, and a summary can make the compressed text a little shorter.
+/// It is above the 1,043,456 bytes of the largest stored revision of format 2, so that one can be applied again.
 pub(crate) const COMPRESSED_BYTES_MAX: usize = 1_044_000;
 
 /// Reads a document that an operator wrote. The company has its warnings.
@@ -60,10 +60,10 @@ mod tests {
         base64_simd::STANDARD.encode_to_string(bytes)
     }
 
-    /// A document within 200 bytes of the limit. It is larger than any that release 0.1.0 stores.
+    /// A document within 200 bytes of the limit. It is larger than any that format 2 holds.
     #[test]
     fn largest_accepted_document_is_stored_with_any_summary_and_key() {
-        let (env, released) = (Env::seeded(1), 1_043_456);
+        let (env, largest_of_format_2) = (Env::seeded(1), 1_043_456);
         let letters = noise(&env, 1_500_000);
         let document = |count: usize| json!({"name": "a", "x-noise": letters[..count]});
         let Err(ActivateError::TooLarge { bytes, most: COMPRESSED_BYTES_MAX, .. }) = accept(&document(letters.len()))
@@ -72,7 +72,7 @@ mod tests {
         };
         let largest = document(letters.len() * (COMPRESSED_BYTES_MAX - 100) / bytes);
         let alone = Content::new("", &largest).seal(&Keyring::default()).unwrap().len();
-        assert!(alone > released && alone > COMPRESSED_BYTES_MAX - 200, "{alone}");
+        assert!(alone > largest_of_format_2 && alone > COMPRESSED_BYTES_MAX - 200, "{alone}");
         accept(&largest).unwrap();
 
         let key = Key { id: "k".repeat(64), material: base64_simd::STANDARD.encode_to_string([7; 32]).into() };

@@ -280,7 +280,7 @@ pub(super) async fn revisions(
 ) -> Result<Json<Rows>, ApiError> {
     // The retention bounds the list, so a large limit needs no cut.
     let (rows, total) = revision_page(&control, page.limit.unwrap_or(PAGE_DEFAULT), page.offset).await?;
-    Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect(), total: Some(total) }))
+    Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect(), total }))
 }
 
 /// A revision of this node's history, without credentials.

@@ -125,7 +125,7 @@ async fn confirm_within_is_whole_seconds_or_refused() {
     }
 }
 
-/// `changes --since 1d` and `1w`, beside the spellings of release 0.1.0.
+/// `changes --since 1d` and `1w`.
 #[tokio::test]
 async fn since_reads_days_and_weeks() {
     let node = configured().await;
@@ -219,7 +219,7 @@ async fn events_above_one_page_are_all_listed() {
     assert_eq!(run(&node, &["events", "--limit", "1k"], "").await.1.lines().count(), 451);
 }
 
-/// Release 0.1.0 took such times, with which a script says "without an end".
+/// With such a time, a script says "without an end".
 #[tokio::test]
 async fn wait_above_a_hundred_years_is_accepted() {
     let node = configured().await;

@@ -54,7 +54,7 @@ async fn waiting_message_says_why_and_a_silent_holder_is_unknown() {
     assert!(exit == 4 && output.is_empty(), "{exit} {output}");
     assert!(messages.contains("no node holds") && messages.contains("seats show ada msg-"), "{messages}");
 
-    // A holder of release 0.1.0 answers no question.
+    // This holder answers no question.
     let _held = node.store.acquire("seat:ada", Duration::from_secs(45)).await.unwrap();
     assert_eq!(reason().await, "unknown");
     let (_, explained, _) = run(&node, &["explain", "seat", "ada"], "").await;

@@ -117,7 +117,7 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
             "seats_before": 100, "seats_added": [t], "seats_removed": [t], "seats_moved": [], "children": [],
             "own_children_outdated": [t], "budgets": [{"seat": t, "period": t, "from": 1}], "agents_changed": [t],
         }),
-        ["config", "revisions"] => json!({"revisions": [
+        ["config", "revisions"] => json!({"total": 1, "revisions": [
             {"id": t, "created_by": t, "created_by_kind": t, "source": t, "summary": t, "created_at": AT},
         ]}),
         ["query", "events"] => json!({"events": [event]}),
@@ -151,7 +151,9 @@ fn reply(method: &Method, path: &str, t: &str) -> Value {
             "disconnect": {"by": t, "at": AT},
         }]}),
         ["integrations", _, _] => json!({"name": t, "phase": "pending", "findings": []}),
-        ["leases"] => json!({"leases": [{"name": t, "holder": t, "token": 1, "ends_at": AT, "value": t}]}),
+        ["leases"] => {
+            json!({"version": t, "leases": [{"name": t, "holder": t, "token": 1, "ends_at": AT, "value": t}]})
+        }
         ["leases", _, _] => json!({"name": t, "token": 1, "ends_in_ms": 1}),
         ["members", _, "lead"] => json!({"buckets": 24, "moved": 1}),
         ["members", _, "retire"] => json!({"removed": true, "members": [t]}),

@@ -139,7 +139,7 @@ impl Charges {
         }
     }
 
-    /// Holds tokens for a call. Without the setting, turns and older nodes would spend them.
+    /// Holds tokens for a call. Without the setting, turns would spend them.
     pub(crate) async fn reserve(
         &self,
         id: &str,

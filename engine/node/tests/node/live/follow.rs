@@ -117,14 +117,4 @@ async fn follow_without_a_stream_says_why() {
     node.stop().await;
     let (exit, told) = node.crewlet(&["events", "--follow"], "").await;
     assert!(exit == 4 && told.contains("no node answers"), "{exit} {told}");
-
-    // The reply of release 0.1.0.
-    let old = async || (axum::http::StatusCode::NOT_FOUND, axum::Json(json!({"error": "no_such_event"})));
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    node.url = format!("http://{}", listener.local_addr().unwrap());
-    let app = axum::Router::new().route("/events/{id}", axum::routing::get(old));
-    let _old =
-        engine::tasks::spawn(crewlet::http::server::serve(node.env.clone(), listener, app, std::future::pending()));
-    let (exit, told) = node.crewlet(&["events", "--follow"], "").await;
-    assert!(exit == 1 && told.contains("older version") && told.contains("without --follow"), "{exit} {told}");
 }

@@ -114,7 +114,7 @@ async fn terminated_node_drains_before_it_stops() {
     assert!(order.is_sorted() && order[0].is_some(), "{received}");
 }
 
-/// Release 0.1.0 accepted a file with an unknown tag and `500.000`, and a unit file still names it.
+/// A unit file still names a company file that has an unknown tag and `500.000`.
 #[tokio::test]
 async fn flawed_company_file_stops_only_a_node_that_needs_it() {
     let home = tempfile::tempdir().unwrap();

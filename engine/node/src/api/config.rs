@@ -21,7 +21,7 @@ pub struct Active {
 }
 
 /// The revision that was active until an undo.
-#[derive(Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[schema(as = UndoneRevision)]
 #[non_exhaustive]
 pub struct Undone {

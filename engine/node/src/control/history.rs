@@ -2,7 +2,7 @@
 //!
 //! Uses [`crate::local`]. Tests: `control/tests`.
 
-use coordproto::company::{self, Plan, Preview, may_have_masks, redact, redact_both, restore};
+use coordproto::company::{self, Preview, may_have_masks, redact, redact_both, restore};
 use serde_json::Value;
 
 use super::accept::accept;
@@ -32,12 +32,12 @@ impl Control {
         Ok(Some(RedactedRevision { revision: current.revision, document }))
     }
 
-    /// A page of this node's history, the newest first.
+    /// A page of this node's history, the newest first, and the number of all its revisions.
     ///
     /// # Errors
     /// See [`LocalError`](crate::local::LocalError).
-    pub async fn revisions(&self, limit: u32, offset: u32) -> Result<Vec<RevisionRow>, ActivateError> {
-        Ok(self.0.deps.local.revisions(limit, offset).await?)
+    pub(crate) async fn revisions(&self, limit: u32, offset: u32) -> Result<(Vec<RevisionRow>, u32), ActivateError> {
+        Ok(self.0.deps.local.revision_page(limit, offset).await?)
     }
 
     /// A revision of this node's history.
@@ -130,32 +130,18 @@ impl Control {
         Ok(restore(document, before.as_ref())?)
     }
 
-    /// What activating a document would change.
+    /// What activating a document would do. What the fleet's present state would refuse is among the warnings.
     ///
     /// # Errors
     /// As [`Control::activate`]. Nothing is written.
-    pub async fn plan(&self, document: &Value) -> Result<Plan, ActivateError> {
-        Ok(self.0.compare(document).await?.plan)
+    pub(crate) async fn plan(&self, document: &Value) -> Result<Preview, ActivateError> {
+        let mut preview = self.0.compare(document).await?;
+        match self.0.check_builds(company::version(document)).await {
+            Err(refusal @ ActivateError::OlderNodes(_)) => preview.warnings.push(format!("{refusal}; upgrade first")),
+            checked => checked?,
+        }
+        Ok(preview)
     }
-}
-
-/// What activating a document would do. What the fleet's present state would refuse is among the warnings.
-pub(crate) async fn preview(control: &Control, document: &Value) -> Result<Preview, ActivateError> {
-    let mut preview = control.0.compare(document).await?;
-    match control.0.check_builds(company::version(document)).await {
-        Err(refusal @ ActivateError::OlderNodes(_)) => preview.warnings.push(format!("{refusal}; upgrade first")),
-        checked => checked?,
-    }
-    Ok(preview)
-}
-
-/// A page of this node's history, the newest first, and the number of all its revisions.
-pub(crate) async fn revision_page(
-    control: &Control,
-    limit: u32,
-    offset: u32,
-) -> Result<(Vec<RevisionRow>, u32), ActivateError> {
-    Ok(control.0.deps.local.revision_page(limit, offset).await?)
 }
 
 impl SharedControl {

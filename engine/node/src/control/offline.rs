@@ -3,7 +3,7 @@
 //! Uses [`crate::local`] and [`crate::seal`]. Tests: `control/tests/offline.rs`.
 
 use coordproto::answer::Unknown;
-use coordproto::company::{Plan, Preview, restore};
+use coordproto::company::{Preview, restore};
 use coordproto::record::config::instant_after;
 use engine::env::Env;
 use serde_json::Value;
@@ -26,15 +26,10 @@ pub struct Offline {
 }
 
 impl Offline {
-    /// What a document would change.
+    /// What a document would change, with its warnings.
     ///
     /// # Errors
     /// A document that breaks rules, or a database that cannot be read.
-    pub async fn plan(&self, document: &Value) -> Result<Plan, ActivateError> {
-        Ok(self.preview(document).await?.plan)
-    }
-
-    /// The plan of a document, with its warnings.
     pub(crate) async fn preview(&self, document: &Value) -> Result<Preview, ActivateError> {
         let next = accept(document)?;
         Ok(match self.active().await? {
@@ -46,7 +41,7 @@ impl Offline {
     /// Stores a document as the node's active revision. Returns `None` if it is that already; then nothing is written.
     ///
     /// # Errors
-    /// As [`Offline::plan`].
+    /// A document that breaks rules, or a database that fails.
     pub async fn import(
         &self,
         document: Value,

@@ -89,6 +89,7 @@ struct RehearsalReply {
 }
 
 /// A rehearsal, and the nodes that it leaves out.
+#[derive(Debug)]
 pub(crate) struct Rehearsed {
     pub(crate) rehearsal: Rehearsal,
     /// The client nodes with a generated id that did not reply.
@@ -111,56 +112,52 @@ impl Control {
     /// # Errors
     /// A document that breaks rules or that a live node would not read whole,
     /// or unknown when the live nodes cannot be listed.
-    pub async fn rehearse(&self, document: &Value) -> Result<Rehearsal, ActivateError> {
-        Ok(rehearse(self, document).await?.rehearsal)
+    pub(crate) async fn rehearse(&self, document: &Value) -> Result<Rehearsed, ActivateError> {
+        let shared = &self.0;
+        let company = accept(document)?;
+        // An older node would ignore a new field, and report what it then misses.
+        shared.check_builds(coordproto::company::version(document)).await?;
+        let content = Content::new("", document);
+        let body = seal_document(&shared.deps.keyring, &content)?;
+        let within = reply_timeout(&content);
+        drop(content);
+
+        let env = &shared.deps.env;
+        let node = shared.options.node.clone();
+        let live = shared.deps.plane.live_nodes().await.map_err(ActivateError::of_listing)?;
+        let mut pending: BTreeSet<String> = live.into_iter().collect();
+        pending.insert(node.clone());
+        let within = shared.deps.plane.allow(within, ROUND_TRIPS);
+        let now = env.wall();
+        let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
+        let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
+        let question = KeptRecord { was: was.clone(), body }.encode();
+
+        let mut answers = shared.topic(REHEARSAL_SUBJECT).ask_all(question, within).await?;
+        // This node builds from the company that it has parsed above. Parsing its own question would double the memory.
+        let own_verdict = async { shared.verdict_of(shared.build_company(&was, company, &mut Vec::new()).await).await };
+        let mut own_verdict = Box::pin(own_verdict);
+        let own_id = &shared.options.node;
+        let last_deadline = answers.by + EXTENSION_MAX;
+        let mut nodes = BTreeMap::new();
+        while !pending.is_empty() {
+            let answer = tokio::select! {
+                biased;
+                verdict = &mut own_verdict, if pending.contains(own_id) => Some(RehearsalReply { node: own_id.clone(), verdict }),
+                answer = answers.next() => answer,
+            };
+            let Some(RehearsalReply { node, verdict }) = answer else { break };
+            answers.by = last_deadline.min(env.now() + within);
+            pending.remove(&node);
+            nodes.insert(node, verdict);
+        }
+
+        nodes.extend(pending.take(own_id).map(|node| (node, too_slow())));
+        let (silent_clients, pending): (Vec<_>, Vec<_>) = pending.into_iter().partition(|node| is_transient(node));
+        let silent = format!("no answer within {} s", within.as_secs());
+        nodes.extend(pending.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
+        Ok(Rehearsed { rehearsal: Rehearsal { nodes }, silent_clients })
     }
-}
-
-/// As [`Control::rehearse`], with the nodes that it leaves out.
-pub(crate) async fn rehearse(Control(shared): &Control, document: &Value) -> Result<Rehearsed, ActivateError> {
-    let company = accept(document)?;
-    // An older node would ignore a new field, and report what it then misses.
-    shared.check_builds(coordproto::company::version(document)).await?;
-    let content = Content::new("", document);
-    let body = seal_document(&shared.deps.keyring, &content)?;
-    let within = reply_timeout(&content);
-    drop(content);
-
-    let env = &shared.deps.env;
-    let node = shared.options.node.clone();
-    let live = shared.deps.plane.live_nodes().await.map_err(ActivateError::of_listing)?;
-    let mut pending: BTreeSet<String> = live.into_iter().collect();
-    pending.insert(node.clone());
-    let within = shared.deps.plane.allow(within, ROUND_TRIPS);
-    let now = env.wall();
-    let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
-    let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
-    let question = KeptRecord { was: was.clone(), body }.encode();
-
-    let mut answers = shared.topic(REHEARSAL_SUBJECT).ask_all(question, within).await?;
-    // This node builds from the company that it has parsed above. Parsing its own question would double the memory.
-    let own_verdict = async { shared.verdict_of(shared.build_company(&was, company, &mut Vec::new()).await).await };
-    let mut own_verdict = Box::pin(own_verdict);
-    let own_id = &shared.options.node;
-    let last_deadline = answers.by + EXTENSION_MAX;
-    let mut nodes = BTreeMap::new();
-    while !pending.is_empty() {
-        let answer = tokio::select! {
-            biased;
-            verdict = &mut own_verdict, if pending.contains(own_id) => Some(RehearsalReply { node: own_id.clone(), verdict }),
-            answer = answers.next() => answer,
-        };
-        let Some(RehearsalReply { node, verdict }) = answer else { break };
-        answers.by = last_deadline.min(env.now() + within);
-        pending.remove(&node);
-        nodes.insert(node, verdict);
-    }
-
-    nodes.extend(pending.take(own_id).map(|node| (node, too_slow())));
-    let (silent_clients, pending): (Vec<_>, Vec<_>) = pending.into_iter().partition(|node| is_transient(node));
-    let silent = format!("no answer within {} s", within.as_secs());
-    nodes.extend(pending.into_iter().map(|node| (node, Verdict::Unknown(silent.clone()))));
-    Ok(Rehearsed { rehearsal: Rehearsal { nodes }, silent_clients })
 }
 
 impl SharedControl {

@@ -1,7 +1,9 @@
-//! The released methods that read the fleet's status. Uses [`crate::status`]. Tests: `control/tests`.
+//! Reads the fleet's status. Uses [`crate::status`]. Tests: `control/tests`.
 
-use super::{BudgetView, Control, Dependencies, FleetView, SeatPlacement};
-use crate::status::{Sources, budgets, fleet, placement};
+use super::{Control, Dependencies};
+use crate::api::budgets::BudgetView;
+use crate::api::seats::SeatPlacement;
+use crate::status::{Sources, budgets, placement};
 
 impl<'a> From<&'a Control> for Sources<'a> {
     fn from(control: &'a Control) -> Sources<'a> {
@@ -11,14 +13,6 @@ impl<'a> From<&'a Control> for Sources<'a> {
 }
 
 impl Control {
-    /// The fleet now.
-    ///
-    /// # Errors
-    /// When the leases cannot be read. What else cannot be read is null.
-    pub async fn fleet(&self) -> Result<FleetView, engine::Error> {
-        Ok(fleet::read(self.into()).await?.0.fleet)
-    }
-
     /// The budgets of the company and of every seat that has a ceiling or spent tokens. `None` without a company.
     ///
     /// # Errors

@@ -51,43 +51,36 @@ fn unknown(why: String) -> StopReason {
     StopReason { may_stop: MayStop::Unknown, why }
 }
 
-/// As [`Control::may_stop`], with a warning about what waits until the node is back.
-pub(crate) async fn check_stop(
-    Control(shared): &Control,
-    node: &str,
-) -> Result<Option<(StopCheck, Option<String>)>, engine::Error> {
-    let mut present = shared.deps.plane.nodes().await?;
-    // Another node that is draining cannot take over any work, so it does not count.
-    present.retain(|id, about| id == node || about.draining != Some(true));
-    let Some(about) = present.get(node) else { return Ok(None) };
-    let mut reasons: Vec<StopReason> = shared.seats_without_a_place(node, &present).await.into_iter().collect();
-    reasons.extend(roles_left(node, about, &present));
-    reasons.extend(bad_certificates(node, about, &present));
-    reasons.extend(clients_left(node, about, &present));
-    reasons.extend(shared.missing_references(node, about).await);
-    reasons.extend(shared.keys_without_a_holder(node, &present).await);
-    match about.brokers.clone() {
-        None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
-        Some(brokers) if brokers.contains(node) => {
-            let brokers = Box::pin(shared.after_replacement(brokers, &present)).await;
-            reasons.extend(brokers_left(node, &brokers, &present));
-            let links = Box::pin(shared.links_left(node, &brokers, &present));
-            let (replicas, links) = tokio::join!(shared.replicas_left(node), links);
-            reasons.extend(replicas.into_iter().chain(links));
-        }
-        Some(_) => {}
-    }
-    let may_stop = reasons.iter().map(|reason| reason.may_stop).max().unwrap_or(MayStop::Yes);
-    Ok(Some((StopCheck { node: node.to_owned(), may_stop, reasons }, data_warning(node, &present))))
-}
-
 impl Control {
-    /// Whether a node may stop now. `None` if it is not in the fleet's list.
+    /// Whether a node may stop now, with a warning about what waits until it is back. `None` if it is not in the fleet's list.
     ///
     /// # Errors
     /// Unknown, when the list of nodes cannot be read.
-    pub async fn may_stop(&self, node: &str) -> Result<Option<StopCheck>, engine::Error> {
-        Ok(check_stop(self, node).await?.map(|(check, _)| check))
+    pub(crate) async fn may_stop(&self, node: &str) -> Result<Option<(StopCheck, Option<String>)>, engine::Error> {
+        let shared = &self.0;
+        let mut present = shared.deps.plane.nodes().await?;
+        // Another node that is draining cannot take over any work, so it does not count.
+        present.retain(|id, about| id == node || about.draining != Some(true));
+        let Some(about) = present.get(node) else { return Ok(None) };
+        let mut reasons: Vec<StopReason> = shared.seats_without_a_place(node, &present).await.into_iter().collect();
+        reasons.extend(roles_left(node, about, &present));
+        reasons.extend(bad_certificates(node, about, &present));
+        reasons.extend(clients_left(node, about, &present));
+        reasons.extend(shared.missing_references(node, about).await);
+        reasons.extend(shared.keys_without_a_holder(node, &present).await);
+        match about.brokers.clone() {
+            None => reasons.push(unknown(format!("{node} does not say where the fleet's records are"))),
+            Some(brokers) if brokers.contains(node) => {
+                let brokers = Box::pin(shared.after_replacement(brokers, &present)).await;
+                reasons.extend(brokers_left(node, &brokers, &present));
+                let links = Box::pin(shared.links_left(node, &brokers, &present));
+                let (replicas, links) = tokio::join!(shared.replicas_left(node), links);
+                reasons.extend(replicas.into_iter().chain(links));
+            }
+            Some(_) => {}
+        }
+        let may_stop = reasons.iter().map(|reason| reason.may_stop).max().unwrap_or(MayStop::Yes);
+        Ok(Some((StopCheck { node: node.to_owned(), may_stop, reasons }, data_warning(node, &present))))
     }
 
     /// Keeps all other nodes from being stopped, until the result is dropped. `None` while another one is.

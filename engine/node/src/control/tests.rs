@@ -32,6 +32,8 @@ use serde_json::{Value, json};
 
 use super::stage::{Part, Stage, Step};
 use super::{ActivateError, Activated, Author, AuthorKind, Change, Control, Dependencies, Expect, Options};
+use crate::api::config::Progress;
+use crate::api::fleet::FleetView;
 use crate::local::{Event, EventQuery, Local};
 use crate::plane::Plane;
 use crate::runtime::{Applied, Runtime};
@@ -176,6 +178,11 @@ impl Node {
 
     async fn apply(&self, name: &str) -> Activated {
         self.control.activate(change(name)).await.expect("the fleet takes it")
+    }
+
+    async fn fleet(&self) -> FleetView {
+        let faults = crate::observe::faults::Faults::new(self.control.deps().env.clone());
+        crate::status::fleet::report((&self.control).into(), &faults, false).await.unwrap().fleet
     }
 
     /// Lets the other nodes fetch missed events from this one.

@@ -36,57 +36,34 @@ const STALE_LEADER_TIME: Duration = Duration::from_secs(30);
 const UNDO_JITTER: Duration = Duration::from_secs(1);
 
 impl Control {
-    /// Returns to the revision before the active one.
+    /// Returns to the revision before the active one, if that is the expected one. It also returns what it undid.
     /// The undone content is refused from then on, until it is asked for again.
     ///
     /// # Errors
     /// As [`Control::activate`]; [`ActivateError::NotFound`] when no earlier revision is kept.
-    pub async fn undo(&self, author: &Author) -> Result<Activated, ActivateError> {
-        Ok(undo_if(self, author, &Expect::Any).await?.0)
+    pub(crate) async fn undo(&self, author: &Author, expect: &Expect) -> Result<(Activated, Undone), ActivateError> {
+        let Some(current) = self.0.read_expected_pointer(expect).await? else {
+            return Err(ActivateError::none_active());
+        };
+        self.0.undo(&current, author).await
     }
 
     /// Keeps the active revision, which would be undone otherwise. Returns whether it was on trial.
     ///
     /// # Errors
-    /// Unknown.
-    pub async fn confirm(&self, author: &Author) -> Result<bool, ActivateError> {
-        confirm_if(self, author, &Expect::Any).await
-    }
-
-    /// How long the active revision is still on trial. `None` without a trial.
-    ///
-    /// # Errors
-    /// Unknown.
-    pub async fn trial(&self) -> Result<Option<Duration>, ActivateError> {
-        match self.0.read_pointer().await? {
-            Some(current) => self.0.trial_time_left(&current).await,
-            None => Ok(None),
+    /// Unknown, or the active revision is not the expected one.
+    pub(crate) async fn confirm(&self, author: &Author, expect: &Expect) -> Result<bool, ActivateError> {
+        let shared = &self.0;
+        let Some(Target { revision, epoch, .. }) = shared.read_expected_pointer(expect).await? else {
+            return Ok(false);
+        };
+        if !on!(&shared.deps.plane, store => store.config().end_trial(&revision).await)? {
+            return Ok(false);
         }
+        let payload = Payload::Kept(RevisionKept { revision_id: revision.clone(), epoch, by: author.name.clone() });
+        shared.record_event(CONFIRMED, false, format!("{revision} confirmed by {}", author.name), payload).await;
+        Ok(true)
     }
-}
-
-/// As [`Control::undo`], if the active revision is the expected one. It also returns what it undid.
-pub(crate) async fn undo_if(
-    control: &Control,
-    author: &Author,
-    expect: &Expect,
-) -> Result<(Activated, Undone), ActivateError> {
-    let Some(current) = control.0.read_expected_pointer(expect).await? else {
-        return Err(ActivateError::none_active());
-    };
-    control.0.undo(&current, author).await
-}
-
-/// As [`Control::confirm`], if the active revision is the expected one.
-pub(crate) async fn confirm_if(control: &Control, author: &Author, expect: &Expect) -> Result<bool, ActivateError> {
-    let shared = &control.0;
-    let Some(Target { revision, epoch, .. }) = shared.read_expected_pointer(expect).await? else { return Ok(false) };
-    if !on!(&shared.deps.plane, store => store.config().end_trial(&revision).await)? {
-        return Ok(false);
-    }
-    let payload = Payload::Kept(RevisionKept { revision_id: revision.clone(), epoch, by: author.name.clone() });
-    shared.record_event(CONFIRMED, false, format!("{revision} confirmed by {}", author.name), payload).await;
-    Ok(true)
 }
 
 impl SharedControl {

@@ -25,8 +25,7 @@ use super::document::Body;
 use crate::api::config::{Active, ActiveRollout, Company, Confirmed, Revision, Rollout, Row, Rows};
 use crate::api::error::{ApiError, Problem};
 use crate::control::{
-    self, Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal, preview,
-    revision_page,
+    self, Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal,
 };
 use crate::local::RevisionRow;
 
@@ -163,7 +162,7 @@ pub(super) async fn reload(operator: Operator, Plane(control): Plane) -> Result<
     )
 )]
 pub(super) async fn undo(operator: Operator, Plane(control): Plane, headers: HeaderMap) -> Result<Response, ApiError> {
-    let (activated, undone) = control::undo_if(&control, &author(operator), &expect(&headers)?).await?;
+    let (activated, undone) = control.undo(&author(operator), &expect(&headers)?).await?;
     Ok(created(Active { undone: Some(undone), ..unrehearsed(&control, activated).await }))
 }
 
@@ -181,7 +180,7 @@ pub(super) async fn confirm(
     Plane(control): Plane,
     headers: HeaderMap,
 ) -> Result<Json<Confirmed>, ApiError> {
-    Ok(Json(Confirmed { confirmed: control::confirm_if(&control, &author(operator), &expect(&headers)?).await? }))
+    Ok(Json(Confirmed { confirmed: control.confirm(&author(operator), &expect(&headers)?).await? }))
 }
 
 /// What activating a document would change, field by field, and its warnings.
@@ -203,7 +202,7 @@ pub(super) async fn plan(
     let (mut document, _) = body.read(&headers).await?;
     let planned = async {
         control.unmask(&mut document, None).await?;
-        Ok(Json(preview(&control, &document).await?))
+        Ok(Json(control.plan(&document).await?))
     };
     body.place(planned.await).await
 }
@@ -279,7 +278,7 @@ pub(super) async fn revisions(
     Query(page): Query<Page>,
 ) -> Result<Json<Rows>, ApiError> {
     // The retention bounds the list, so a large limit needs no cut.
-    let (rows, total) = revision_page(&control, page.limit.unwrap_or(PAGE_DEFAULT), page.offset).await?;
+    let (rows, total) = control.revisions(page.limit.unwrap_or(PAGE_DEFAULT), page.offset).await?;
     Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect(), total }))
 }
 
@@ -360,7 +359,7 @@ async fn activate(
     };
     control.unmask(&mut document, from).await?;
     if options.dry_run {
-        return Ok(Json(preview(control, &document).await?).into_response());
+        return Ok(Json(control.plan(&document).await?).into_response());
     }
     if summary.is_empty() {
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "summary_required")
@@ -373,7 +372,7 @@ async fn activate(
     }
     let mut warnings = Vec::new();
     if options.rehearse {
-        let rehearsed = control::rehearse(control, &document).await?;
+        let rehearsed = control.rehearse(&document).await?;
         warnings.extend(rehearsed.warnings());
         let error = match rehearsed.rehearsal.outcome() {
             Outcome::Passed => None,

@@ -17,7 +17,7 @@ use crate::api::error::{ApiError, Problem};
 use crate::api::fleet::{Changes, FleetReport};
 use crate::api::node::{Explained, MayStop, StopCheck};
 use crate::api::seats::SeatState;
-use crate::control::{self, Control};
+use crate::control::Control;
 use crate::status;
 
 /// Selects what the fleet's description includes.
@@ -141,7 +141,7 @@ pub(super) async fn may_stop(
 }
 
 async fn check_stop(control: &Control, node: &str, warnings: &mut Warnings) -> Result<StopCheck, ApiError> {
-    let checked = control::check_stop(control, node).await.map_err(ApiError::unavailable)?;
+    let checked = control.may_stop(node).await.map_err(ApiError::unavailable)?;
     let (check, warning) = checked.ok_or_else(no_such_node)?;
     if let Some(warning) = warning.filter(|_| check.may_stop == MayStop::Yes) {
         warnings.add(warning);

@@ -28,8 +28,8 @@ use tokio::sync::{Notify, Semaphore, watch};
 use super::tls::Certificate;
 use crate::support::race::unless;
 
-/// How long a client may take to send its headers, the wait between two requests included.
-pub const HEADERS_WITHIN: Duration = Duration::from_secs(15);
+/// The default of [`ServeOptions::headers_within`].
+const HEADERS_WITHIN: Duration = Duration::from_secs(15);
 /// How long a client may take for the TLS handshake.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
 /// The most headers of a request, in bytes.
@@ -66,39 +66,39 @@ impl Peer {
     }
 }
 
-/// Serves `app` until `stop`, and then finishes the requests that have begun. A client has [`HEADERS_WITHIN`] for its headers.
-pub async fn serve(env: Env, listener: TcpListener, app: Router, stop: impl Future<Output = ()>) {
-    serve_with(env, listener, app, stop, HEADERS_WITHIN).await;
+/// How a server treats its connections. The default is plain HTTP.
+pub struct ServeOptions {
+    /// With a certificate, the server speaks only HTTPS.
+    pub(crate) certificate: Option<Certificate>,
+    /// How long a client may take to send its headers, the wait between two requests included.
+    pub headers_within: Duration,
 }
 
-/// As [`serve`], with another time for the headers.
-pub async fn serve_with(
-    env: Env,
-    listener: TcpListener,
-    app: Router,
-    stop: impl Future<Output = ()>,
-    headers_within: Duration,
-) {
-    accept(env, (listener, None), app, stop, headers_within).await;
+impl Default for ServeOptions {
+    fn default() -> ServeOptions {
+        ServeOptions { certificate: None, headers_within: HEADERS_WITHIN }
+    }
 }
 
 /// As [`serve`], and with a certificate only HTTPS.
 pub(crate) async fn serve_as(
     env: Env,
-    listener: (TcpListener, Option<Certificate>),
-    app: Router,
-    stop: impl Future<Output = ()>,
-) {
-    accept(env, listener, app, stop, HEADERS_WITHIN).await;
-}
-
-async fn accept(
-    env: Env,
     (listener, certificate): (TcpListener, Option<Certificate>),
     app: Router,
     stop: impl Future<Output = ()>,
-    headers_within: Duration,
 ) {
+    serve(env, listener, app, stop, ServeOptions { certificate, ..ServeOptions::default() }).await;
+}
+
+/// Serves `app` until `stop`, and then finishes the requests that have begun.
+pub async fn serve(
+    env: Env,
+    listener: TcpListener,
+    app: Router,
+    stop: impl Future<Output = ()>,
+    options: ServeOptions,
+) {
+    let ServeOptions { certificate, headers_within } = options;
     // Dropping the sender ends the handshakes and the streams.
     let accepting = watch::Sender::new(());
     let graceful = GracefulShutdown::new();

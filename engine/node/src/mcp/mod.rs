@@ -31,8 +31,8 @@ pub(crate) use self::call::Target;
 use self::spec::Spec;
 use self::tools::Clients;
 pub(crate) use self::tools::{Missing, Serving};
+pub use crate::api::fleet::{ServerState as State, ServerView as Summary};
 use crate::control::stage::{Part, Stage, Step};
-pub use crate::control::{ServerState as State, ServerView as Summary};
 use crate::runtime::Applied;
 use crate::support::race::unless;
 

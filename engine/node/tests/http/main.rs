@@ -84,8 +84,9 @@ impl Served {
         let api = Api::new(env.clone(), options, metrics::install());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let serve =
-            server::serve_with(env.clone(), listener, api.router(), std::future::pending(), Duration::from_millis(500));
+        let mut options = server::ServeOptions::default();
+        options.headers_within = Duration::from_millis(500);
+        let serve = server::serve(env.clone(), listener, api.router(), std::future::pending(), options);
         let serving = tasks::spawn(serve);
 
         let options = engine::coordination::Options {

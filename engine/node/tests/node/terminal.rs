@@ -207,7 +207,8 @@ impl Script {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let routes = axum::Router::new().fallback(answer);
-        let serve = crewlet::http::server::serve(Env::system(), listener, routes, std::future::pending());
+        let options = crewlet::http::server::ServeOptions::default();
+        let serve = crewlet::http::server::serve(Env::system(), listener, routes, std::future::pending(), options);
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(format!("{HOSTILE}.json")), r#"{"name": "acme"}"#).unwrap();
         Script { url, dir, _serving: tasks::spawn(serve) }

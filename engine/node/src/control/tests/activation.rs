@@ -27,7 +27,7 @@ async fn adopted_revision_keeps_its_author_and_the_pointers_instant() {
     nodes[0].apply("two").await;
     fleet.env.sleep(Duration::from_secs(60)).await;
     // The first revision was written long before it becomes active again.
-    let back = nodes[0].control.undo(&grace()).await.unwrap();
+    let (back, _) = nodes[0].control.undo(&grace(), &Expect::Any).await.unwrap();
     fleet.converged(&[&nodes[0], &nodes[1]], back.epoch).await;
     fleet.env.sleep(SOON).await;
     let target = nodes[1].control.target().unwrap();
@@ -284,10 +284,7 @@ async fn activation_after_a_restored_store_reaches_every_node() {
     let progress = nodes[1].control.rollout(&second.revision, second.epoch).await.unwrap().progress;
     // The nodes' databases answer on other threads, so both nodes may have applied it already.
     let is_applied = nodes.iter().all(|node| node.serves().as_deref() == Some("two"));
-    assert!(
-        progress == crate::control::Progress::Running || is_applied && progress == crate::control::Progress::Converged,
-        "{progress:?}"
-    );
+    assert!(progress == Progress::Running || is_applied && progress == Progress::Converged, "{progress:?}");
     fleet.converged(&[&nodes[0], &nodes[1]], second.epoch).await;
     assert!(nodes.iter().all(|node| node.posture() == Posture::Serve));
 }
@@ -301,6 +298,6 @@ async fn undo_and_reload_work_without_the_nodes_database() {
     fleet.converged(&[&node], second.epoch).await;
     node.local().close().await;
     assert_eq!(node.control.reload(&grace()).await.unwrap().revision, second.revision);
-    assert_eq!(node.control.undo(&grace()).await.unwrap().revision, first.revision);
+    assert_eq!(node.control.undo(&grace(), &Expect::Any).await.unwrap().0.revision, first.revision);
     fleet.until("the revision before", SOON, || node.serves().as_deref() == Some("one")).await;
 }

@@ -124,7 +124,7 @@ async fn node_without_an_attempt_left_reports_it_and_serves_the_revision_before(
         if crashes == 3 {
             assert_eq!(node.posture(), Posture::Isolated);
             let rollout = node.control.rollout(&second.revision, second.epoch).await.unwrap();
-            assert_eq!(rollout.progress, crate::control::Progress::RefusedByAll);
+            assert_eq!(rollout.progress, Progress::RefusedByAll);
         }
         node.end().await;
     }

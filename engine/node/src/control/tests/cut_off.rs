@@ -65,7 +65,7 @@ async fn stop_check_with_a_cut_off_leader_names_the_secret() {
     let _n2 = fleet.presence("n2", json!({"key_ids": []})).await;
     set_secret(&node).await;
     cut_off(&fleet);
-    let reasons = node.control.may_stop("n1").await.unwrap().unwrap().reasons;
+    let reasons = node.control.may_stop("n1").await.unwrap().unwrap().0.reasons;
     assert!(reasons.iter().any(|reason| reason.why.contains("the secret KEY")), "{reasons:?}");
 }
 

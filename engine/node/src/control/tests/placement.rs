@@ -27,7 +27,7 @@ async fn each_node_says_whether_it_may_hold_a_seat_and_why() {
     assert_eq!(placement.nodes, expected);
     assert!(node.control.placement("adda").await.unwrap().is_none());
 
-    let dark = node.control.fleet().await.unwrap().unplaceable.unwrap();
+    let dark = node.fleet().await.unplaceable.unwrap();
     let dark: Vec<(&str, &str)> = dark.iter().map(|seat| (&*seat.name, &*seat.why)).collect();
     assert_eq!(dark, [("eve", "the seat is pinned to n9, which is not live")]);
 }

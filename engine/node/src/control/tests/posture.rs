@@ -161,7 +161,7 @@ async fn rollout_leaves_out_a_node_that_has_left() {
     let second = node.apply("two").await;
     fleet.converged(&[&node], second.epoch).await;
     fleet.env.sleep(Duration::from_secs(1)).await;
-    assert_eq!(node.control.fleet().await.unwrap().nodes.len(), 2, "the report is still there");
+    assert_eq!(node.fleet().await.nodes.len(), 2, "the report is still there");
     let rollout = node.control.rollout(&second.revision, second.epoch).await.unwrap();
-    assert_eq!((rollout.progress, rollout.nodes.len()), (crate::control::Progress::Converged, 1));
+    assert_eq!((rollout.progress, rollout.nodes.len()), (Progress::Converged, 1));
 }

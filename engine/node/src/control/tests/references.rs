@@ -58,7 +58,7 @@ async fn deleted_secret_is_a_warning_and_a_fault_until_its_reference_resolves() 
             .await;
     };
     let stop_reasons = async || {
-        let reasons = control.may_stop("n1").await.unwrap().unwrap().reasons;
+        let reasons = control.may_stop("n1").await.unwrap().unwrap().0.reasons;
         reasons.into_iter().filter(|it| it.may_stop == MayStop::No && it.why.contains(FIELD)).count()
     };
     assert_eq!((removal_warning(control, "UNUSED").await, stop_reasons().await), (None, 0));

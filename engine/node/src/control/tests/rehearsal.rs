@@ -15,7 +15,7 @@ async fn rehearsal_names_the_node_that_cannot_apply_a_document() {
     let mut document = company("two");
     document["providers"] = json!({"main": {"base_url": "http://localhost", "model": "m", "api_keys": ["${KEY}"]}});
     let began = fleet.env.now();
-    let rehearsal = nodes[0].control.rehearse(&document).await.unwrap();
+    let rehearsal = nodes[0].control.rehearse(&document).await.unwrap().rehearsal;
     assert!(fleet.env.now().since(began) < Duration::from_secs(2));
     let fault = "${KEY} is not set (providers.main.api_keys[0])".to_owned();
     assert_eq!(rehearsal.nodes["n2"], Verdict::Faults(vec![fault]));
@@ -34,10 +34,10 @@ async fn rehearsal_ignores_faults_that_a_node_has_already() {
     let node = fleet.node("n1").await;
     node.control.polled().await;
     *node.build.does.lock() = Does::Fails("no such image");
-    assert_eq!(node.control.rehearse(&company("one")).await.unwrap().outcome(), Outcome::RefusedByAll);
+    assert_eq!(node.control.rehearse(&company("one")).await.unwrap().rehearsal.outcome(), Outcome::RefusedByAll);
     node.apply("one").await;
     fleet.until("a failure", Duration::from_secs(2), || !node.control.decision().evidence.failures.is_empty()).await;
-    assert_eq!(node.control.rehearse(&company("two")).await.unwrap().outcome(), Outcome::Passed);
+    assert_eq!(node.control.rehearse(&company("two")).await.unwrap().rehearsal.outcome(), Outcome::Passed);
 }
 
 #[tokio::test(start_paused = true)]
@@ -46,7 +46,7 @@ async fn node_that_does_not_answer_a_rehearsal_is_unknown() {
     let nodes = [fleet.node("n1").await, fleet.node("n2").await];
     nodes[0].control.polled().await;
     *nodes[1].build.does.lock() = Does::Hangs;
-    let rehearsal = nodes[0].control.rehearse(&company("one")).await.unwrap();
+    let rehearsal = nodes[0].control.rehearse(&company("one")).await.unwrap().rehearsal;
     assert!(matches!(rehearsal.nodes["n2"], Verdict::Unknown(_)), "{rehearsal:?}");
     assert!(rehearsal.nodes["n1"].builds() && rehearsal.outcome() == Outcome::Unknown);
 }
@@ -59,7 +59,7 @@ async fn rehearsal_waits_while_answers_come_up_to_its_limit() {
         node.control.polled().await;
         *node.build.does.lock() = Does::Takes(Duration::from_millis(1400) * number);
     }
-    let rehearsal = nodes[4].control.rehearse(&company("one")).await.unwrap();
+    let rehearsal = nodes[4].control.rehearse(&company("one")).await.unwrap().rehearsal;
     let late = rehearsal.nodes.iter().filter(|(_, verdict)| !verdict.builds());
     assert_eq!(Vec::from_iter(late.map(|(node, _)| node)), ["n9"]);
 }
@@ -76,11 +76,11 @@ async fn missing_program_refuses_a_rehearsal_and_no_apply() {
     };
     let missing = with("one", "/no/such/program");
     let fault = "mcp_servers.wiki.command: this node has no such program".to_owned();
-    assert_eq!(node.control.rehearse(&missing).await.unwrap().nodes["n1"], Verdict::Faults(vec![fault]));
+    assert_eq!(node.control.rehearse(&missing).await.unwrap().rehearsal.nodes["n1"], Verdict::Faults(vec![fault]));
     let applied = node.control.activate(changed(missing)).await.unwrap();
     fleet.converged(&[&node], applied.epoch).await;
     // The node lacks it already, so it is no reason to refuse another change.
-    assert!(node.control.rehearse(&with("two", "/no/such/program")).await.unwrap().nodes["n1"].builds());
+    assert!(node.control.rehearse(&with("two", "/no/such/program")).await.unwrap().rehearsal.nodes["n1"].builds());
 }
 
 /// A node that lacks a variable lacks it in one more place too.
@@ -93,9 +93,9 @@ async fn rehearsal_compares_missing_variables_by_name() {
     node.control.activate(changed(document.clone())).await.unwrap();
     fleet.until("a failure", Duration::from_secs(2), || !node.control.decision().evidence.failures.is_empty()).await;
     document["providers"]["main"]["model"] = "${KEY}".into();
-    assert_eq!(node.control.rehearse(&document).await.unwrap().outcome(), Outcome::Passed);
+    assert_eq!(node.control.rehearse(&document).await.unwrap().rehearsal.outcome(), Outcome::Passed);
     document["providers"]["main"]["model"] = "${MODEL}".into();
-    assert_eq!(node.control.rehearse(&document).await.unwrap().outcome(), Outcome::RefusedByAll);
+    assert_eq!(node.control.rehearse(&document).await.unwrap().rehearsal.outcome(), Outcome::RefusedByAll);
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,10 +116,10 @@ async fn silent_node_is_only_a_warning_if_it_has_made_its_own_id() {
     node.control.polled().await;
     let id = coordproto::presence::transient_id("pool", 1);
     let _killed = fleet.presence(&id, json!({"key_ids": []})).await;
-    let rehearsed = crate::control::rehearse(&node.control, &company("one")).await.unwrap();
+    let rehearsed = node.control.rehearse(&company("one")).await.unwrap();
     assert_eq!(rehearsed.rehearsal.outcome(), Outcome::Passed);
     assert_eq!(Vec::from_iter(rehearsed.warnings().map(|warning| warning.contains(&id))), [true]);
 
     let _named = fleet.presence("client.named", json!({"key_ids": []})).await;
-    assert_eq!(node.control.rehearse(&company("one")).await.unwrap().outcome(), Outcome::Unknown);
+    assert_eq!(node.control.rehearse(&company("one")).await.unwrap().rehearsal.outcome(), Outcome::Unknown);
 }

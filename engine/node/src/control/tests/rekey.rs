@@ -55,7 +55,7 @@ async fn new_key_seals_everything_without_an_apply() {
     let node = fleet.node_with("n1", |_| {}, ring(&["new"])).await;
     fleet.converged(&[&node], epoch.unwrap()).await;
     assert_eq!(node.control.reveal("KEY", &author()).await.unwrap().unwrap()[..], b"v1"[..]);
-    node.control.undo(&grace()).await.unwrap();
+    node.control.undo(&grace(), &Expect::Any).await.unwrap();
     assert_eq!(node.control.active().await.unwrap().unwrap().document["name"], "one");
 }
 
@@ -125,7 +125,7 @@ async fn rekey_names_what_is_left() {
 async fn undone_content_stays_refused_under_a_new_key() {
     let fleet = Fleet::new();
     let node = filled(&fleet).await;
-    node.control.undo(&grace()).await.unwrap();
+    node.control.undo(&grace(), &Expect::Any).await.unwrap();
     node.end().await;
     for keys in [&["old", "new"][..], &["new"]] {
         fleet.env.sleep(Duration::from_secs(50)).await;

@@ -42,7 +42,7 @@ async fn activation_displaces_old_revisions_on_every_node_and_a_start_does_not()
     }
     assert_eq!((count(&writer).await, count(&other).await), (38, 38));
     assert!(matches!(writer.control.revision("10").await, Err(ActivateError::NotFound(_))));
-    let undone = other.control.undo(&grace()).await.unwrap();
+    let (undone, _) = other.control.undo(&grace(), &Expect::Any).await.unwrap();
     fleet.converged(&[&writer, &other], undone.epoch).await;
     assert_eq!(writer.serves().as_deref(), Some("one"));
 }
@@ -70,9 +70,9 @@ async fn revision_above_the_limits_is_reverted_to_reloaded_and_undone_to() {
     store_old(&node, "cfg-old", Content::new("", &document).seal(&Keyring::default()).unwrap()).await;
     node.control.revert("cfg-old", grace(), Expect::Any).await.unwrap();
     fleet.converged(&[&node], node.control.reload(&grace()).await.unwrap().epoch).await;
-    assert!(!node.control.plan(&company("new")).await.unwrap().before_unreadable);
+    assert!(!node.control.plan(&company("new")).await.unwrap().plan.before_unreadable);
     fleet.converged(&[&node], node.apply("new").await.epoch).await;
-    fleet.converged(&[&node], node.control.undo(&grace()).await.unwrap().epoch).await;
+    fleet.converged(&[&node], node.control.undo(&grace(), &Expect::Any).await.unwrap().0.epoch).await;
     assert_eq!(node.serves().as_deref(), Some("old"));
 }
 
@@ -84,7 +84,7 @@ async fn rehearsal_names_a_bounded_number_of_unset_variables_and_uses() {
     fleet.env.sleep(Duration::from_secs(1)).await;
     let role = |seat| (format!("s{seat}"), json!({"headers": {"a": "${ALL}", "b": format!("${{OWN_{seat}}}")}}));
     let document = json!({"name": "one", "roles": (0..500).map(role).collect::<serde_json::Map<_, _>>()});
-    let rehearsal = node.control.rehearse(&document).await.unwrap();
+    let rehearsal = node.control.rehearse(&document).await.unwrap().rehearsal;
     let super::super::Verdict::Faults(faults) = &rehearsal.nodes["n1"] else { panic!("{rehearsal:?}") };
     assert!(faults[0].starts_with("${ALL}") && faults[0].ends_with(" and 490 more)"), "{}", faults[0]);
     assert_eq!(faults[100..], ["401 more faults are not shown"]);

@@ -5,7 +5,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::*;
-use crate::api::config::{Progress, Verdict};
+use crate::api::config::Verdict;
 use crate::control::Outcome;
 
 fn large(seats: usize, role: impl Fn(usize) -> Value) -> Value {
@@ -42,12 +42,10 @@ async fn fleet_with_unplaceable_seats_costs_about_as_much_as_with_free_ones() {
     let node = fleet.node("n1").await;
     let activated = node.control.activate(changed(large(20_000, |_| json!({})))).await.unwrap();
     fleet.converged(&[&node], activated.epoch).await;
-    let (view, unplaceable) = with_least_cpu(|| node.control.fleet()).await;
-    let view = view.unwrap();
+    let (view, unplaceable) = with_least_cpu(|| node.fleet()).await;
     assert_eq!((view.unplaceable.unwrap().len(), view.free.unwrap().len()), (20_000, 0));
     let _n2 = fleet.presence("n2", json!({"roles": ["seats"]})).await;
-    let (view, free) = with_cpu(node.control.fleet()).await;
-    let view = view.unwrap();
+    let (view, free) = with_cpu(node.fleet()).await;
     assert_eq!((view.unplaceable.unwrap().len(), view.free.unwrap().len()), (0, 20_000));
     assert!(unplaceable < 20 * free, "{unplaceable} ns beside {free} ns");
 }
@@ -68,7 +66,7 @@ async fn rollout_reads_no_seat() {
     });
     assert_eq!(node.control.rollout(&revision, epoch).await.unwrap().progress, Progress::Converged);
     assert_eq!(reads.load(Ordering::Relaxed), 0);
-    node.control.fleet().await.unwrap();
+    node.fleet().await;
     assert!(reads.load(Ordering::Relaxed) > 0, "the count sees a listing of the seats");
 }
 
@@ -80,10 +78,10 @@ async fn nodes_get_more_time_to_rehearse_a_large_document() {
         node.control.polled().await;
         *node.build.does.lock() = Does::Takes(Duration::from_secs(3));
     }
-    let small = nodes[0].control.rehearse(&company("small")).await.unwrap();
+    let small = nodes[0].control.rehearse(&company("small")).await.unwrap().rehearsal;
     assert!(small.nodes.values().all(|verdict| matches!(verdict, Verdict::Unknown(_))), "{small:?}");
     let document = large(600, |_| json!({"instructions": "a".repeat(1_000)}));
-    let rehearsal = nodes[0].control.rehearse(&document).await.unwrap();
+    let rehearsal = nodes[0].control.rehearse(&document).await.unwrap().rehearsal;
     assert_eq!((rehearsal.outcome(), rehearsal.nodes.len()), (Outcome::Passed, 2), "{rehearsal:?}");
     assert!(nodes.iter().all(|node| node.build.asked.lock().len() == 2), "each node builds a document once");
 }
@@ -98,9 +96,9 @@ async fn rehearsal_beside_many_known_faults_costs_about_as_much_as_without() {
     let mut document = large(5_000, |at| json!({"mcp_servers": {"mail": {"env": {"KEY": format!("${{KEY_{at}}}")}}}}));
     document["mcp_servers"] = json!({"mail": {"command": "mail", "shared": false}});
     let (rehearsal, without) = with_cpu(node.control.rehearse(&document)).await;
-    assert_eq!(rehearsal.unwrap().outcome(), Outcome::RefusedByAll);
+    assert_eq!(rehearsal.unwrap().rehearsal.outcome(), Outcome::RefusedByAll);
     node.control.0.state.lock().faults = (0..5_000).map(|at| format!("${{KEY_{at}}} is not set")).collect();
     let (rehearsal, beside) = with_least_cpu(|| node.control.rehearse(&document)).await;
-    assert_eq!(rehearsal.unwrap().outcome(), Outcome::Passed);
+    assert_eq!(rehearsal.unwrap().rehearsal.outcome(), Outcome::Passed);
     assert!(beside < 4 * without, "{beside} ns beside {without} ns");
 }

@@ -20,7 +20,7 @@ async fn node_may_stop_when_others_have_its_seats_keys_and_records() {
     fleet.converged(&[&node], activated.epoch).await;
 
     let asked = async |id: &str| {
-        let check = node.control.may_stop(id).await.unwrap().unwrap();
+        let check = node.control.may_stop(id).await.unwrap().unwrap().0;
         (check.may_stop, check.reasons.into_iter().map(|reason| reason.why).collect::<Vec<_>>())
     };
     assert_eq!(asked("n2").await, (MayStop::Yes, vec![]));

@@ -18,7 +18,7 @@ async fn undo_returns_to_the_revision_before_and_refuses_the_undone_content() {
     let first = nodes[0].apply("one").await;
     nodes[0].apply("two").await;
     // The other node has no history of its own for the first revision's author.
-    let undone = nodes[1].control.undo(&grace()).await.unwrap();
+    let (undone, _) = nodes[1].control.undo(&grace(), &Expect::Any).await.unwrap();
     assert_eq!(undone.revision, first.revision);
     fleet
         .until("both serve one", Duration::from_secs(20), || nodes.iter().all(|n| n.serves().as_deref() == Some("one")))
@@ -26,8 +26,10 @@ async fn undo_returns_to_the_revision_before_and_refuses_the_undone_content() {
     let refused = nodes[0].control.activate(change("two")).await.unwrap_err();
     assert!(matches!(refused, ActivateError::Undone { .. }), "{refused}");
     nodes[0].control.activate(Change { again: true, ..change("two") }).await.unwrap();
-    assert!(matches!(fleet.node("n3").await.control.undo(&grace()).await, Ok(back) if back.revision == first.revision));
-    assert!(matches!(nodes[0].control.undo(&grace()).await.unwrap_err(), ActivateError::NotFound(_)));
+    assert!(
+        matches!(fleet.node("n3").await.control.undo(&grace(), &Expect::Any).await, Ok((back, _)) if back.revision == first.revision)
+    );
+    assert!(matches!(nodes[0].control.undo(&grace(), &Expect::Any).await.unwrap_err(), ActivateError::NotFound(_)));
 }
 
 /// The node that took the change is gone, and every other one restarts during the trial.
@@ -55,8 +57,8 @@ async fn confirmation_or_a_newer_change_ends_the_trial() {
     let nodes = [fleet.node("n1").await, fleet.node("n2").await];
     nodes[0].apply("one").await;
     nodes[0].control.activate(on_trial("two")).await.unwrap();
-    assert!(nodes[1].control.confirm(&grace()).await.unwrap());
-    assert!(!nodes[1].control.confirm(&grace()).await.unwrap(), "nothing is on trial any more");
+    assert!(nodes[1].control.confirm(&grace(), &Expect::Any).await.unwrap());
+    assert!(!nodes[1].control.confirm(&grace(), &Expect::Any).await.unwrap(), "nothing is on trial any more");
     fleet.env.sleep(2 * TEN_MINUTES).await;
     assert!(nodes.iter().all(|node| node.serves().as_deref() == Some("two")));
     nodes[0].control.activate(on_trial("three")).await.unwrap();
@@ -125,10 +127,10 @@ async fn undo_is_marked_while_its_cleanup_takes_long() {
     };
     let began = fleet.env.now();
     let author = grace();
-    let (undone, progress) = join(Box::pin(node.control.undo(&author)), Box::pin(progress)).await;
+    let (undone, progress) = join(Box::pin(node.control.undo(&author, &Expect::Any)), Box::pin(progress)).await;
     undone.unwrap();
     assert!(fleet.env.now().since(began) >= Duration::from_secs(3), "the cleanup took long");
-    assert_eq!(progress, crate::control::Progress::Undone);
+    assert_eq!(progress, Progress::Undone);
 }
 
 #[tokio::test(start_paused = true)]
@@ -138,9 +140,9 @@ async fn events_name_the_operator_of_each_verb() {
     node.apply("one").await;
     node.control.activate(on_trial("two")).await.unwrap();
     let heidi = Author { name: "heidi".to_owned(), kind: AuthorKind::Operator };
-    assert!(node.control.confirm(&heidi).await.unwrap());
+    assert!(node.control.confirm(&heidi, &Expect::Any).await.unwrap());
     node.control.reload(&heidi).await.unwrap();
-    node.control.undo(&heidi).await.unwrap();
+    node.control.undo(&heidi, &Expect::Any).await.unwrap();
     for kind in ["config_revision_confirmed", "config_reloaded", "config_revision_undone"] {
         assert_eq!(node.events(kind).await[0].payload["by"], "heidi", "{kind}");
     }

@@ -14,7 +14,7 @@ async fn configuration_under_a_missing_key_can_be_replaced() {
     other.apply("two").await;
     other.end().await;
 
-    let plan = node.control.plan(&company("three")).await.unwrap();
+    let plan = node.control.plan(&company("three")).await.unwrap().plan;
     assert!(plan.before_unreadable && plan.needs_consent(), "the removed seats are unknown");
     let reloaded = node.control.reload(&grace()).await.unwrap();
     assert!(reloaded.warnings[0].contains("\"b\""), "{:?}", reloaded.warnings);
@@ -25,7 +25,7 @@ async fn configuration_under_a_missing_key_can_be_replaced() {
     fleet.converged(&[&node], third.epoch).await;
 
     // An undo and a return meet the same revision.
-    assert!(node.control.undo(&grace()).await.is_err(), "the revision before cannot be opened here");
+    assert!(node.control.undo(&grace(), &Expect::Any).await.is_err(), "the revision before cannot be opened here");
     let back = node.control.revert(&first.revision, grace(), Expect::Any).await.unwrap();
     fleet.converged(&[&node], back.epoch).await;
     assert_eq!(node.serves().as_deref(), Some("one"));
@@ -40,8 +40,8 @@ async fn revision_under_a_missing_key_can_be_undone() {
     fleet.converged(&[&other, &node], first.epoch).await;
     let second = other.apply("two").await;
     other.end().await;
-    let undone = node.control.undo(&grace()).await.unwrap();
+    let (undone, _) = node.control.undo(&grace(), &Expect::Any).await.unwrap();
     assert_eq!(undone.revision, first.revision);
     let progress = node.control.rollout(&second.revision, second.epoch).await.unwrap().progress;
-    assert_eq!(progress, crate::control::Progress::Undone);
+    assert_eq!(progress, Progress::Undone);
 }

@@ -62,8 +62,6 @@ pub(crate) struct Logs {
     pub(crate) alarms: Vec<Alarm>,
     /// How often each process has patrolled its store. Only a log at the level `debug` shows that.
     pub(crate) patrols: BTreeMap<String, usize>,
-    /// The process, the seat and the time of each write of a history that a node gave up.
-    pub(crate) unwritten_histories: Vec<(String, usize, Instant)>,
 }
 
 impl Logs {
@@ -111,7 +109,6 @@ impl Logs {
             }
             "broker_store_patrolled" => *self.patrols.entry(process).or_default() += 1,
             _ if ACTIONS.contains(&event) => self.alarms.push(Alarm { process, name: event.to_owned(), at }),
-            "seat_history_not_written" => self.unwritten_histories.push((process, seat?, at)),
             _ if INTERRUPTS.contains(&event) => {
                 let from = clock.instant(clock.wall(at) - NOTICED_WITHIN);
                 self.interruptions.push(Interruption { process: Some(process), seat, from, to: at });

@@ -3,7 +3,6 @@
 //! It has its own seats and provider, so the accounts of the messages stay exact. Tests: `loadgen/tests/scenarios/chaos.rs`.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coordproto::slot::{FOLLOWS, LEDGER_RETENTION, REBASES, SANDBOX_RUNS};
@@ -80,17 +79,14 @@ impl Model for BusyModel {
     }
 }
 
-/// Adds the busy seats to a company. Release 0.1.0 knows only their plain form.
-pub(super) fn add_seats(company: &mut Value, provider_url: &str, is_plain: bool) {
+/// Adds the busy seats to a company.
+pub(super) fn add_seats(company: &mut Value, provider_url: &str) {
     for role in company["roles"].as_object_mut().into_iter().flat_map(|roles| roles.values_mut()) {
         role["provider"] = "main".into();
     }
     company["providers"]["busy"] = json!({"base_url": provider_url, "model": "busy", "api_keys": ["first", "second"]});
     for seat in SEATS {
         company["roles"][seat] = json!({"provider": "busy"});
-    }
-    if is_plain {
-        return;
     }
     company["roles"][RATED]["rate"] = json!({"second": 5});
     company["roles"][DESK]["asks"] = json!([BACKLOG]);
@@ -115,9 +111,6 @@ impl Trial<'_> {
             loop {
                 env.sleep(Duration::from_secs(least) + env.jitter(Duration::from_secs(most - least))).await;
                 let _sending = self.sending.read().await;
-                if !self.has_tools.load(Ordering::Relaxed) {
-                    continue;
-                }
                 match Box::pin(self.act(activity, env.below(self.api.nodes.len() as u64) as usize)).await {
                     Ok(()) => *self.receipts.lock().activities.entry(activity).or_default() += 1,
                     Err(why) => tracing::debug!(what = ?activity, why, "step_repeated"),

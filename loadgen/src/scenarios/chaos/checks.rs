@@ -43,8 +43,6 @@ pub(super) struct Seen {
     pub(super) sightings: Vec<Sighting>,
     /// Each seat, token and node of a listing.
     pub(super) listed: BTreeSet<(usize, u64, String)>,
-    /// The processes that an upgrade replaced.
-    pub(super) previous: BTreeSet<String>,
 }
 
 impl Seen {
@@ -74,20 +72,6 @@ impl Evidence<'_> {
         let mut seats = BTreeMap::<_, Vec<_>>::new();
         self.logs.claims.iter().for_each(|claim| seats.entry(claim.seat).or_default().push(claim));
         seats
-    }
-
-    /// The deliveries that the `--previous` program has logged as missing from their history. Releases before 0.3.0 do not
-    /// repeat that write after an election.
-    pub(super) fn dropped_by_previous(&self) -> BTreeSet<usize> {
-        let turns = self.logs.unwritten_histories.iter().filter_map(|(process, seat, at)| {
-            let is_of_seat = |number: &usize| self.account.deliveries[*number].seat == *seat;
-            let earlier = self.account.turns.iter().filter(|turn| turn.process == *process && turn.from <= *at);
-            earlier.filter(|turn| turn.deliveries.iter().any(is_of_seat)).max_by_key(|turn| turn.from)
-        });
-        // The new program must write the history, also when it repeats a turn of the old one.
-        let by_new = self.account.turns.iter().filter(|turn| !self.seen.previous.contains(&turn.process));
-        let by_new: BTreeSet<&usize> = by_new.flat_map(|turn| &turn.deliveries).collect();
-        turns.flat_map(|turn| &turn.deliveries).filter(|number| !by_new.contains(number)).copied().collect()
     }
 
     /// Each tool call as the claim that it shows.

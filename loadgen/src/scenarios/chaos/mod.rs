@@ -105,7 +105,7 @@ pub(crate) struct ChaosArgs {
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = duration::whole_seconds)]
     #[serde(serialize_with = "duration::serialize")]
     lease_ttl: Duration,
-    /// Binds the seats to their nodes, with a seat TTL of four lease TTLs. With --previous, each node gets the setting at its upgrade.
+    /// Binds the seats to their nodes, with a seat TTL of four lease TTLs.
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     bound: bool,

@@ -74,27 +74,17 @@ impl Receipts {
         }
     }
 
-    /// Each finished delivery, given with its seat and its end, was in its seat's history once. Those in `dropped` may be missing.
-    pub(super) fn histories(
-        &self,
-        done: impl Iterator<Item = (usize, usize, Instant)>,
-        dropped: &BTreeSet<usize>,
-    ) -> Check {
+    /// Each finished delivery, given with its seat and its end, was in its seat's history once.
+    pub(super) fn histories(&self, done: impl Iterator<Item = (usize, usize, Instant)>) -> Check {
         let is_read = |seat, at| !self.unread.iter().any(|(of, from, to)| *of == seat && *from < Some(at) && at < *to);
-        let (excused, judged): (Vec<_>, Vec<_>) = done
-            .filter(|(_, seat, at)| is_read(*seat, *at))
-            .partition(|(number, ..)| dropped.contains(number) && !self.remembered.contains_key(number));
+        let judged: Vec<_> = done.filter(|(_, seat, at)| is_read(*seat, *at)).collect();
         let case = |(number, seat, _): &(usize, usize, Instant)| {
             let times = self.remembered.get(number).copied().unwrap_or_default();
             (times != 1)
                 .then(|| format!("delivery-{number} is done, and {times} times in the history of {}", handle(*seat)))
         };
         let cases: Vec<String> = judged.iter().filter_map(case).collect();
-        let mut detail = format!("{} finished deliveries, {} not once in their history", judged.len(), cases.len());
-        if !excused.is_empty() {
-            detail +=
-                &format!("; {} excused, because the --previous program logged seat_history_not_written", excused.len());
-        }
+        let detail = format!("{} finished deliveries, {} not once in their history", judged.len(), cases.len());
         Check::of("history", judged.len(), cases, detail)
     }
 

@@ -16,10 +16,9 @@ use super::trial::{Failure, Trial};
 impl Trial<'_> {
     /// The company with this number.
     pub(super) fn company(&self, number: u64) -> Value {
-        let has_tools = self.has_tools.load(Ordering::Relaxed);
-        let tools = has_tools.then(|| self.tool_server.clone());
+        let tools = Some(self.tool_server.clone());
         let mut company = self.chaos.load.document(&self.provider.url, &model(number), tools);
-        super::busy::add_seats(&mut company, &self.busy_provider.url, !has_tools);
+        super::busy::add_seats(&mut company, &self.busy_provider.url);
         company
     }
 
@@ -101,17 +100,12 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Replaces the program of one node after another. The company gets its tools afterwards.
+    /// Replaces the program of one node after another. The new program then activates a company.
     pub(super) async fn upgrade(&self, places: &[usize]) -> Result<(), Failure> {
         for place in places {
-            self.chaos.seen.lock().previous.insert(self.cluster.process(*place));
             self.cluster.install(*place, self.chaos.args.crewlet.as_deref());
-            if self.chaos.args.bound {
-                self.cluster.bind(*place)?;
-            }
             self.restart(*place).await?;
         }
-        self.has_tools.store(true, Ordering::Relaxed);
         self.activate().await
     }
 

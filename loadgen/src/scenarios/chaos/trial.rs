@@ -7,7 +7,7 @@ use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordproto::record::outcome::Outcome;
@@ -69,8 +69,6 @@ pub(super) struct Trial<'a> {
     pub(super) provider: Provider,
     pub(super) busy_provider: Provider,
     pub(super) tool_server: Value,
-    /// Whether the next company has the tool. The last release may lack the journal and the call ids that its checks need.
-    pub(super) has_tools: AtomicBool,
     /// How many companies and backups were begun.
     pub(super) companies: AtomicU64,
     pub(super) backups: AtomicU64,
@@ -108,7 +106,7 @@ impl<'a> Trial<'a> {
             // Fails now, and not in the middle of the run.
             testbed::disk::SlowDisk::attach(idle.id().unwrap_or_default(), ASK_EVERY).await?;
         }
-        if args.bound && args.previous.is_none() {
+        if args.bound {
             (0..cluster.member_count()).try_for_each(|place| cluster.bind(place))?;
         }
         if args.faults.contains(&Kind::Clock) {
@@ -127,7 +125,6 @@ impl<'a> Trial<'a> {
             provider: load.provider(args.answers, true).await?,
             busy_provider: Provider::start(run.env.clone(), 0, Pace::default(), Arc::new(BusyModel)).await?,
             tool_server: tool_server(&calls, args.crewlet.is_none())?,
-            has_tools: args.previous.is_none().into(),
             companies: 1.into(),
             backups: 1.into(),
             activating: Mutex::default(),

@@ -54,7 +54,7 @@ impl Trial<'_> {
                 records.ended.extend(outcomes.iter().map(|(number, outcome)| (*number, clock.instant(outcome.at))));
                 let done = outcomes.iter().filter(|(_, outcome)| outcome.end == outcome::End::Done);
                 let done = done.map(|(number, _)| (*number, account.deliveries[*number].seat, records.ended[number]));
-                checks.push(receipts.histories(done, &evidence.dropped_by_previous()));
+                checks.push(receipts.histories(done));
                 checks.push(receipts.charges(records.spent.as_mut()));
                 checks.extend(account.judge(&records));
                 checks.extend(calls.judge(&account, &outcomes));

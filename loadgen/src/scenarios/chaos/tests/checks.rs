@@ -185,27 +185,6 @@ fn recovery_of_a_kind_has_its_median_and_its_longest_time() {
 }
 
 #[test]
-fn unwritten_history_excuses_only_that_turn_of_the_previous_program() {
-    let dropped = |process, second, seat: &str| {
-        let mut story = Story::new();
-        story.seen.previous.insert("n1.1".to_owned());
-        story.turn("n1.1", (5, 6), 1);
-        story.turn("n1.1", (8, 9), 1);
-        story.account.add(Call {
-            key: "n2.1".to_owned(),
-            bytes: 1,
-            ..Call::unanswered("#4".to_owned(), story.origin + S * 21)
-        });
-        story.log(process, second, &format!("seat_history_not_written seat={seat:?} error=create {seat}: unknown"));
-        story.evidence().dropped_by_previous()
-    };
-    assert_eq!(dropped("n1.1", 7, "seat-000"), [3].into());
-    assert!(dropped("n1.1", 7, "seat-001").is_empty());
-    assert!(dropped("n1.1", 10, "seat-000").is_empty(), "the new program repeated it");
-    assert!(dropped("n2.1", 38, "seat-000").is_empty());
-}
-
-#[test]
 fn end_of_a_node_must_move_a_seat_only_if_it_held_a_checked_one() {
     let fault = |kind, way| Fault { kind, way, members: vec![2], buckets: &[], damage: None, after: S, length: S };
     let seen = Seen { listed: [(0, 1, "n1".to_owned())].into(), ..Seen::default() };

@@ -16,14 +16,10 @@ fn history_check_finds_a_missing_and_a_double_exchange_and_skips_what_was_never_
         |number| Exchange { at: clock.wall(at(number)), asked: format!("#{number}"), replied: String::new() };
     receipts.read(0, &[0, 2, 2, 3].map(exchange), clock);
     receipts.read(0, &Vec::from_iter((10..30).map(exchange)), clock);
-    let done = || (0..30).map(|number| (number, 0, at(number)));
-    let check = receipts.histories(done(), &[].into());
+    let done = (0..30).map(|number| (number, 0, at(number)));
+    let check = receipts.histories(done);
     assert_eq!((check.evidence, check.wrong), (Some(24), 2), "{check:?}");
     assert!(check.cases[0].starts_with("delivery-1 is done, and 0") && check.cases[1].contains("2 times"), "{check:?}");
-
-    let check = receipts.histories(done(), &[1, 2, 3].into());
-    assert_eq!(check.cases, ["delivery-2 is done, and 2 times in the history of seat-000"]);
-    assert!(check.detail.contains("; 1 excused, because"), "{check:?}");
 }
 
 #[test]

@@ -95,8 +95,7 @@ impl SharedControl {
             }
             retry.wait(env).await;
         };
-        // A fleet that has a company ignores the file.
-        // So a flaw in a file that the node does not need stops no start.
+        // A fleet that has a company ignores the file, so a flaw in it stops no start.
         if let Some(ParsedSeed { document: Err(error), .. }) = seed {
             let Some(target) = &target else { return Err(error.into()) };
             tracing::warn!(active = target.revision, %error, "company_seed_ignored");

@@ -31,20 +31,16 @@ pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
 
 #[cfg(test)]
 mod tests {
-    use engine::store::faulty::Fault;
-
     use super::*;
     use crate::testing::{self, TTL};
 
     #[tokio::test(start_paused = true)]
-    async fn seats_are_bound_once_the_store_answers() {
+    async fn seats_are_bound_unless_their_ttl_is_too_short() {
         let fleet = testing::fleet(1);
-        let (env, plane) = (&fleet.env, fleet.plane("n1").await);
-        fleet.store.choose(|_| Fault::DropRequest);
-        engine::tasks::detach(bind_seats(env.clone(), plane.clone(), TTL * 20));
-        env.sleep(Duration::from_secs(120)).await;
-        fleet.store.choose(|_| Fault::None);
-        env.sleep(Duration::from_secs(120)).await;
-        assert_eq!(on!(&plane, store => store.seat_ttl()), Some(TTL * 20));
+        let plane = fleet.plane("n1").await;
+        for (seat_ttl, in_force) in [(TTL * 2, None), (TTL * 20, Some(TTL * 20))] {
+            bind_seats(fleet.env.clone(), plane.clone(), seat_ttl).await;
+            assert_eq!(on!(&plane, store => store.seat_ttl()), in_force);
+        }
     }
 }

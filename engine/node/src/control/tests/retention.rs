@@ -4,6 +4,7 @@ use jiff::Timestamp;
 
 use super::super::document::Content;
 use super::*;
+use crate::api::config::Verdict;
 use crate::local::Revision;
 
 /// Stores a revision as a release without limits and retention did.
@@ -85,7 +86,7 @@ async fn rehearsal_names_a_bounded_number_of_unset_variables_and_uses() {
     let role = |seat| (format!("s{seat}"), json!({"headers": {"a": "${ALL}", "b": format!("${{OWN_{seat}}}")}}));
     let document = json!({"name": "one", "roles": (0..500).map(role).collect::<serde_json::Map<_, _>>()});
     let rehearsal = node.control.rehearse(&document).await.unwrap().rehearsal;
-    let super::super::Verdict::Faults(faults) = &rehearsal.nodes["n1"] else { panic!("{rehearsal:?}") };
+    let Verdict::Faults(faults) = &rehearsal.nodes["n1"] else { panic!("{rehearsal:?}") };
     assert!(faults[0].starts_with("${ALL}") && faults[0].ends_with(" and 490 more)"), "{}", faults[0]);
     assert_eq!(faults[100..], ["401 more faults are not shown"]);
 }

@@ -26,9 +26,8 @@ async fn undo_returns_to_the_revision_before_and_refuses_the_undone_content() {
     let refused = nodes[0].control.activate(change("two")).await.unwrap_err();
     assert!(matches!(refused, ActivateError::Undone { .. }), "{refused}");
     nodes[0].control.activate(Change { again: true, ..change("two") }).await.unwrap();
-    assert!(
-        matches!(fleet.node("n3").await.control.undo(&grace(), &Expect::Any).await, Ok((back, _)) if back.revision == first.revision)
-    );
+    let (back, _) = fleet.node("n3").await.control.undo(&grace(), &Expect::Any).await.unwrap();
+    assert_eq!(back.revision, first.revision);
     assert!(matches!(nodes[0].control.undo(&grace(), &Expect::Any).await.unwrap_err(), ActivateError::NotFound(_)));
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use coordproto::api::info::ReplicaState;
 use coordproto::cluster::pairs;
 use coordproto::fault::Kind;
-use coordproto::placement::{Fleet, Node};
+use coordproto::placement::{Node, unplaceable};
 use coordproto::presence::Presence;
 use engine::Acquire;
 use engine::slots::config::Payload;
@@ -170,7 +170,7 @@ impl SharedControl {
             present.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
         let dark = |nodes: &BTreeMap<String, Node>| -> BTreeSet<String> {
             let roles = applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
-            Fleet::new(roles, nodes).unplaceable().map(|(seat, _)| seat.to_owned()).collect()
+            unplaceable(roles, nodes).map(|(seat, _)| seat.to_owned()).collect()
         };
         let before = dark(&nodes);
         nodes.remove(node);

@@ -57,8 +57,6 @@ presence! {
     max_concurrent: u32,
     /// The newest company document that its build knows.
     company_version: u32,
-    /// How its build exchanges events. Release 0.1.0 lacks the field.
-    event_protocol: u32,
     /// The nodes whose brokers keep the fleet's records. Empty: an external NATS keeps them.
     brokers: BTreeSet<String>,
     /// `stream.replicas`, if its file sets it.
@@ -81,19 +79,13 @@ presence! {
     waits: Vec<Group>,
     /// The sealed JSON of `waits`, in Base64.
     sealed_waits: String,
-    /// The newest format of records that the fleet may write.
-    record_format: u32,
     /// The ids of its keys.
     key_ids: BTreeSet<String>,
     /// The ids of the wrapping keys that it derives from its cluster's secrets.
     secret_ids: BTreeSet<String>,
-    /// The faults that it knows of. Release 0.1.0 lacks the field.
+    /// The faults that it knows of.
     faults: Vec<Fault>,
-    /// Whether it can offer free seats to other nodes. Releases before 0.3.0 lack the field.
-    places: bool,
-    /// Whether its build knows bound seats. Releases before 0.3.0 lack the field.
-    binds: bool,
-    /// The version of its build. Releases before 0.3.0 lack the field: use [`Presence::release`].
+    /// The version of its build.
     version: String,
     /// The name of its broker's cluster.
     cluster: String,
@@ -150,20 +142,9 @@ impl Presence {
         serde_json::json!(self)
     }
 
-    /// The version of its build. The first two releases name none, and differ in their fields. `None` for another program.
-    pub fn release(&self) -> Option<&str> {
-        let early = self.event_protocol.map(|_| "0.2.0").or_else(|| self.company_version.map(|_| "0.1.0"));
-        self.version.as_deref().or_else(|| early.filter(|_| !self.unread.contains(&"version")))
-    }
-
     /// Whether the node has a role. `None` if it does not name its roles.
     pub fn has_role(&self, role: &str) -> Option<bool> {
         self.roles.as_ref().map(|roles| roles.iter().any(|own| own == role))
-    }
-
-    /// Whether its build reports faults, also in a form that this build cannot read. Release 0.1.0 reports none.
-    pub fn reports_faults(&self) -> bool {
-        self.faults.is_some() || self.unread.contains(&"faults")
     }
 
     /// The node as placement sees it. All builds must compute the same shares, so one unreadable field makes it hold no seats.
@@ -188,15 +169,13 @@ impl Presence {
     /// What it is known to open.
     pub fn opens(&self) -> Opens {
         Opens {
-            record_format: self.record_format,
             key_ids: self.key_ids.clone().unwrap_or_default(),
             secret_ids: self.secret_ids.clone().unwrap_or_default(),
         }
     }
 
     /// Says what it can open.
-    pub fn set_opens(&mut self, Opens { record_format, key_ids, secret_ids }: Opens) {
-        self.record_format = record_format;
+    pub fn set_opens(&mut self, Opens { key_ids, secret_ids }: Opens) {
         self.key_ids = Some(key_ids);
         self.secret_ids = Some(secret_ids);
     }

@@ -4,37 +4,36 @@ use serde_json::json;
 
 use super::*;
 
-/// What a node of release 0.1.0 wrote to a real broker.
-const RELEASED: &str = r#"{"brokers":[],"company_version":1,"draining":false,"key_ids":["k1"],"labels":{"zone":"b"},"max_concurrent":32,"mcp":[{"error":"it ended (exit status: 1)","failed":1,"running":0,"server":"files","shared":true,"since":"2026-12-27T04:29:25.328222186Z","state":"failed","tools":0}],"posture":"serve","roles":["workers","seats"],"seats":1,"started_at":"2026-12-27T04:29:25.200979016Z","turns":0,"withdrawn":false}"#;
+/// What a node wrote to a real broker.
+const WRITTEN: &str = r#"{"brokers":[],"company_version":1,"draining":false,"key_ids":["k1"],"labels":{"zone":"b"},"max_concurrent":32,"mcp":[{"error":"it ended (exit status: 1)","failed":1,"running":0,"server":"files","shared":true,"since":"2026-12-27T04:29:25.328222186Z","state":"failed","tools":0}],"posture":"serve","roles":["workers","seats"],"seats":1,"started_at":"2026-12-27T04:29:25.200979016Z","turns":0,"withdrawn":false}"#;
 
-/// The released presence with more or other fields.
-fn released_with(fields: &Value) -> Value {
-    let mut meta: Value = serde_json::from_str(RELEASED).unwrap();
+/// That presence with more or other fields.
+fn written_with(fields: &Value) -> Value {
+    let mut meta: Value = serde_json::from_str(WRITTEN).unwrap();
     meta.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
     meta
 }
 
 fn read(fields: &Value) -> Presence {
-    Presence::read(Some(&released_with(fields)))
+    Presence::read(Some(&written_with(fields)))
 }
 
 #[test]
-fn presence_of_release_0_1_0_is_read_and_written_again_unchanged() {
+fn presence_is_read_and_written_again_unchanged() {
     let about = read(&json!({}));
-    assert_eq!(about.meta(), released_with(&json!({})));
+    assert_eq!(about.meta(), written_with(&json!({})));
     assert_eq!((about.has_role("workers"), about.has_role("data")), (Some(true), Some(false)));
     assert_eq!((about.seats, about.turns, about.posture), (Some(1), Some(0), Some(Posture::Serve)));
     assert_eq!(about.mcp.as_ref().unwrap()[0].state, ServerState::Failed);
-    assert_eq!(about.placement(), Node::deserialize(released_with(&json!({}))).unwrap());
-    assert!(!about.reports_faults() && !about.opens().reads_sealed() && about.waits.is_none());
+    assert_eq!(about.placement(), Node::deserialize(written_with(&json!({}))).unwrap());
+    assert!(about.faults.is_none() && about.waits.is_none());
 }
 
 #[test]
-fn fields_after_release_0_1_0_keep_their_keys() {
-    let added = json!({"faults": [], "record_format": 3, "replicas": 3, "secret_ids": ["s"], "sealed_waits": "AQ=="});
+fn optional_fields_keep_their_keys() {
+    let added = json!({"faults": [], "replicas": 3, "secret_ids": ["s"], "sealed_waits": "AQ=="});
     let about = read(&added);
-    assert_eq!(about.meta(), released_with(&added));
-    assert!(about.reports_faults() && about.opens().reads_sealed());
+    assert_eq!(about.meta(), written_with(&added));
     assert_eq!(about.listed(), Some(Listed::new([], Some(3))));
     assert_eq!(read(&json!({"replicas": null})).listed(), Some(Listed::new([], None)));
 }
@@ -42,7 +41,7 @@ fn fields_after_release_0_1_0_keep_their_keys() {
 #[test]
 fn unknown_key_is_ignored_and_an_unreadable_field_loses_only_itself() {
     assert_eq!(read(&json!({"of_a_newer_release": [1]})), read(&json!({})));
-    let all = released_with(&json!({}));
+    let all = written_with(&json!({}));
     for key in all.as_object().unwrap().keys() {
         let mut others = all.clone();
         others.as_object_mut().unwrap().remove(key);
@@ -51,7 +50,6 @@ fn unknown_key_is_ignored_and_an_unreadable_field_loses_only_itself() {
     assert_eq!(read(&json!({"withdrawn": "soon"})).placement(), Node::default(), "it gets no share of the seats");
     assert_eq!(read(&json!({"posture": "newer"})).placement(), read(&json!({})).placement());
     assert_eq!(read(&json!({"replicas": "all"})).listed(), None);
-    assert!(read(&json!({"faults": 1})).reports_faults());
 }
 
 #[test]
@@ -75,24 +73,11 @@ fn role_is_missing_only_if_every_live_node_names_its_roles() {
 }
 
 #[test]
-fn release_without_a_version_is_known_by_its_fields() {
-    for (fields, want) in [
-        (json!({}), Some("0.1.0")),
-        (json!({"event_protocol": 1}), Some("0.2.0")),
-        (json!({"event_protocol": 1, "version": "0.9.1"}), Some("0.9.1")),
-        (json!({"event_protocol": 1, "version": 9}), None),
-        (json!({"company_version": null}), None),
-    ] {
-        assert_eq!(read(&fields).release(), want, "{fields}");
-    }
-}
-
-#[test]
 fn status_without_the_keys_of_a_node_is_a_program() {
     for status in [json!("ready"), json!({}), json!({"seats": 3, "version": "1.2", "roles": ["api"]})] {
         assert!(is_program(Some(&status)), "{status}");
     }
-    for status in [released_with(&json!({})), json!({"company_version": "unreadable"}), json!({"roles": ["seats"]})] {
+    for status in [written_with(&json!({})), json!({"company_version": "unreadable"}), json!({"roles": ["seats"]})] {
         assert!(!is_program(Some(&status)), "{status}");
     }
     assert!(!is_program(None));

@@ -12,9 +12,6 @@ use crate::answer::BadArgument;
 use crate::key::Key;
 use crate::slot::{OBJECTS, Slot};
 
-/// The format of stored data in which messages, outcomes, journals and histories are sealed.
-pub const SEALED_FORMAT: u32 = 3;
-
 /// Every key that a record of the fleet may be sealed with.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -75,19 +72,10 @@ impl Keyed for FleetKeys {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Opens {
-    /// The newest format that the fleet may write. Release 0.1.0 names none.
-    pub record_format: Option<u32>,
     /// The ids of its keys.
     pub key_ids: BTreeSet<String>,
     /// The ids of the wrapping keys that it derives from its cluster's secrets.
     pub secret_ids: BTreeSet<String>,
-}
-
-impl Opens {
-    /// Whether the node lets the fleet seal its conversations.
-    pub fn reads_sealed(&self) -> bool {
-        self.record_format >= Some(SEALED_FORMAT)
-    }
 }
 
 #[cfg(test)]
@@ -105,12 +93,5 @@ mod tests {
             own.encode(),
             r#"{"current":"a","keys":{"a":{"proof":"AQ==","wraps":{"s":"AQ==","t":"Ag=="}},"b":{"proof":"Ag==","wraps":{}}}}"#
         );
-    }
-
-    #[test]
-    fn presence_of_release_0_1_0_does_not_read_sealed_records() {
-        let reads = |wire: &str| serde_json::from_str::<Opens>(wire).unwrap().reads_sealed();
-        assert!(!reads(r#"{"key_ids":["k1"]}"#) && !reads(r#"{"record_format":2}"#));
-        assert!(reads(r#"{"record_format":3}"#) && reads(r#"{"record_format":4}"#));
     }
 }

@@ -225,14 +225,6 @@ fn lines(mistakes: &[String]) -> String {
     }
 }
 
-/// As [`Settings::load`].
-///
-/// # Errors
-/// As [`Settings::load`].
-pub fn load(file: Option<&Path>, environment: &dyn Fn(&str) -> Option<String>) -> Result<Settings, ConfigError> {
-    Settings::load(file, &|name| environment(name).map(OsString::from))
-}
-
 /// The [`Variables`] of this process.
 pub(crate) fn process_variable(name: &str) -> Option<OsString> {
     std::env::var_os(name)

@@ -225,7 +225,8 @@ impl HttpServer {
         let listener = listen(address, certificate.is_some()).await?;
         let (stop_signal, stop_receiver) = oneshot::channel::<()>();
         let stop_requested = async { drop(stop_receiver.await) };
-        let task = tasks::spawn(server::serve_as(env.clone(), (listener, certificate), api.router(), stop_requested));
+        let options = server::ServeOptions { certificate, ..server::ServeOptions::default() };
+        let task = tasks::spawn(server::serve(env.clone(), listener, api.router(), stop_requested, options));
         Ok(HttpServer { task, stop_signal })
     }
 

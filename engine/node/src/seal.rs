@@ -183,16 +183,6 @@ impl Keyring {
         self.0.listed.active().or_else(|| self.active_id())
     }
 
-    /// As [`Keyring::active_id`], borrowed.
-    pub fn active(&self) -> Option<&str> {
-        self.active_id().map(listed::lasting)
-    }
-
-    /// As [`Keyring::wanted_id`], borrowed.
-    pub(crate) fn wanted(&self) -> Option<&str> {
-        self.wanted_id().map(listed::lasting)
-    }
-
     /// Seals text for one purpose, for example `config` or `secret:JIRA_TOKEN`. Only [`Keyring::open`] with the same purpose
     /// opens it, so a record cannot pass for another. Without keys, the text is at most compressed.
     ///

@@ -107,7 +107,7 @@ impl System {
     /// # Errors
     /// Unknown, if the node's own server does not reply.
     pub async fn views_of(&self, names: &BTreeSet<String>) -> Result<Vec<View>, Unknown> {
-        let ids = self.routes(None).await?;
+        let ids = self.routes().await?;
         let asked = Vec::from_iter(names.iter().filter_map(|name| Some(self.ask(Some(ids.get(name)?), "JSZ", VIEW))));
         Ok(join_all(asked).await.into_iter().flatten().collect())
     }
@@ -130,22 +130,12 @@ impl System {
             if self.replies(known.as_deref()).await {
                 return Ok((name.clone(), true));
             }
-            let ids = self.routes(None).await?;
+            let ids = self.routes().await?;
             let current = ids.get(name).filter(|id| known.as_ref() != Some(*id)).cloned();
             *self.0.ids.lock() = ids;
             Ok((name.clone(), self.replies(current.as_deref()).await))
         };
         join_all(names.iter().map(reach)).await.into_iter().collect()
-    }
-
-    /// The servers to which another server lists a route. Call [`System::reached`] first.
-    ///
-    /// # Errors
-    /// Unknown, if that server does not reply.
-    pub async fn routes_of(&self, name: &str) -> Result<BTreeSet<String>, Unknown> {
-        let id = self.0.ids.lock().get(name).cloned();
-        let id = id.ok_or_else(|| Unknown::settled("ROUTEZ", name, Cause::NoResponders))?;
-        Ok(self.routes(Some(&id)).await?.into_keys().collect())
     }
 
     /// The clocks of those of these servers that reply, the own one included.
@@ -154,7 +144,7 @@ impl System {
     /// Unknown, if the node's own server does not reply.
     pub async fn clocks(&self, names: &BTreeSet<String>) -> Result<Vec<(String, Reading)>, Unknown> {
         let env = &self.0.env;
-        let ids = self.routes(None).await?;
+        let ids = self.routes().await?;
         let read = |id: Option<String>| async move {
             let asked = env.now();
             let Stamped { server } = self.request(id.as_deref(), "HEALTHZ", r#"{"js-enabled-only":true}"#).await?;
@@ -192,8 +182,8 @@ impl System {
         id.is_some() && self.request::<IgnoredAny>(id, "IDZ", "").await.is_ok()
     }
 
-    async fn routes(&self, id: Option<&str>) -> Result<BTreeMap<String, String>, Unknown> {
-        let Routez { routes } = self.ask(id, "ROUTEZ", "").await?;
+    async fn routes(&self) -> Result<BTreeMap<String, String>, Unknown> {
+        let Routez { routes } = self.ask(None, "ROUTEZ", "").await?;
         Ok(routes.into_iter().flatten().map(|route| (route.remote_name, route.remote_id)).collect())
     }
 

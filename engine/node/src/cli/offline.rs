@@ -113,7 +113,7 @@ impl Stopped {
         allowed: impl Fn(&Plan) -> CommandResult<()>,
     ) -> CommandResult<Exit> {
         let refused = |error| refused(document, error);
-        let Preview { plan, warnings, .. } = node.preview(document.value()).await.map_err(refused)?;
+        let Preview { plan, warnings, .. } = node.plan(document.value()).await.map_err(refused)?;
         allowed(&plan)?;
         let imported = match allow_removal {
             true => node.import(document.value().clone(), summary, login()).await,

@@ -287,7 +287,7 @@ impl SharedControl {
         let keyring = &self.deps.keyring;
         // The fleet may have another key by now. A value that does not open stays here, and the fleet keeps its own.
         let value = keyring.open(&purpose(&name), &sealed)?;
-        keyring.active().ok_or(SecretError::NoKeyring)?;
+        keyring.active_id().ok_or(SecretError::NoKeyring)?;
         let sealed = Sealed::new(keyring.seal(&purpose(&name), &value)?)?;
         let secret = Secret { name, sealed, by: author, at: updated_at };
         let mut fleet = on!(plane, store => store.secrets().get(&secret.name).await)?;

@@ -70,11 +70,8 @@ pub(crate) use self::rollout::active as active_rollout;
 pub(crate) use self::secrets::{SECRETS_COUNT, is_usable};
 pub use self::secrets::{SecretError, SecretRow};
 use self::stage::Part;
-pub use crate::api::fleet::BrakedView;
-pub use crate::api::secrets::NotResealed;
 use crate::local::Local;
 use crate::observe::changes::Changes;
-use crate::observe::metrics::{self, Metric};
 use crate::plane::Plane;
 use crate::runtime::Runtime;
 use crate::runtime::values::Environment;
@@ -309,7 +306,6 @@ impl SharedControl {
         let now = self.uptime();
         let next = self.state.lock().tracker.decide(now);
         let before = self.decision.send_replace(next.clone());
-        metrics::node::of_decision(&next, true, Metric::record);
         if (before.posture, before.rule) != (next.posture, next.rule) {
             let node = &*self.options.node;
             let posture = next.posture;

@@ -30,7 +30,7 @@ impl Offline {
     ///
     /// # Errors
     /// A document that breaks rules, or a database that cannot be read.
-    pub(crate) async fn preview(&self, document: &Value) -> Result<Preview, ActivateError> {
+    pub(crate) async fn plan(&self, document: &Value) -> Result<Preview, ActivateError> {
         let next = accept(document)?;
         Ok(match self.active().await? {
             Some((_, content)) => Preview::after(&content.document()?, document, &next)?,

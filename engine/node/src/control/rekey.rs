@@ -55,7 +55,7 @@ impl Control {
     /// [`SecretError::KeyMissing`] while a live node may not have the key. Nothing was written then.
     pub async fn rekey(&self) -> Result<Rekeyed, SecretError> {
         let shared = &self.0;
-        let key = shared.deps.keyring.wanted().ok_or(SecretError::NoKeyring)?.to_owned();
+        let key = shared.deps.keyring.wanted_id().ok_or(SecretError::NoKeyring)?;
         let present = shared.deps.plane.nodes().await?;
         let nodes: BTreeMap<String, Verdict> = present
             .iter()
@@ -217,7 +217,7 @@ impl SharedControl {
             }
             // The record of keys has just changed.
             self.deps.keyring.look_again();
-            if self.deps.keyring.wanted() != Some(&key) {
+            if self.deps.keyring.wanted_id().as_deref() != Some(&key) {
                 let why = "the node seals with another key: set `secrets.active_key_id` in its file, and reload or restart it";
                 rekeyed.left(format!("what {node} will write"), why);
             }
@@ -232,7 +232,7 @@ impl SharedControl {
         let by = env.now() + RESEAL_TIME_PER_CALL;
         let mut faults = Vec::new();
         let heads = local.body_heads(HEAD_BYTES).await?;
-        for (id, _) in heads.iter().filter(|(_, head)| sealed_with(head) != keyring.active()) {
+        for (id, _) in heads.iter().filter(|(_, head)| sealed_with(head) != keyring.active_id().as_deref()) {
             if env.now() >= by {
                 done.more = true;
                 break;

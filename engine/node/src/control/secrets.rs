@@ -159,7 +159,7 @@ pub(super) fn seal(
 ) -> Result<Secret, SecretError> {
     // The name is checked before the value is sealed.
     Secret::key_of(name)?;
-    if keyring.active().is_none() {
+    if keyring.active_id().is_none() {
         return Err(SecretError::NoKeyring);
     }
     if value.len() > VALUE_BYTES_MAX {

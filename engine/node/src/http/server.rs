@@ -80,16 +80,6 @@ impl Default for ServeOptions {
     }
 }
 
-/// As [`serve`], and with a certificate only HTTPS.
-pub(crate) async fn serve_as(
-    env: Env,
-    (listener, certificate): (TcpListener, Option<Certificate>),
-    app: Router,
-    stop: impl Future<Output = ()>,
-) {
-    serve(env, listener, app, stop, ServeOptions { certificate, ..ServeOptions::default() }).await;
-}
-
 /// Serves `app` until `stop`, and then finishes the requests that have begun.
 pub async fn serve(
     env: Env,

@@ -82,14 +82,6 @@ pub(super) fn open(path: &Path, check: Check) -> Result<Connection, Fault> {
     }
 }
 
-/// Whether no later build than release 0.1.0 has opened the database. It fails at once while a node has the file.
-pub(crate) fn is_of_first_release(path: &Path) -> Result<bool, Fault> {
-    let connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
-    connection.busy_timeout(std::time::Duration::ZERO)?;
-    connection.execute_batch("PRAGMA locking_mode = EXCLUSIVE")?;
-    Ok(connection.query_row("SELECT count(*) = 0 FROM sqlite_schema WHERE name = 'outbox'", (), |row| row.get(0))?)
-}
-
 /// Writes one page, so that a disk that is full or read-only shows itself.
 pub(super) fn write_page(connection: &Connection) -> Result<(), Fault> {
     Ok(connection.execute_batch("PRAGMA application_id = 0x63726577")?)

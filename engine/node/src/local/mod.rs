@@ -40,7 +40,6 @@ pub(crate) use self::cursor::{Cursor, Gap, Page};
 pub(crate) use self::custody::{Batch, OUTBOX_MAX, newest};
 pub(crate) use self::fetched::{Completeness, SharedPage};
 use self::file::Check;
-pub(crate) use self::file::is_of_first_release;
 use self::owner::{Access, Message, Owner, Sender};
 use self::recent::Recent;
 pub(crate) use self::records::{LOCAL_TYPES, OPERATOR_ACTION, TRIGGER_SKIPPED};

@@ -193,7 +193,6 @@ impl PresenceSources {
             let seats::Status { seats, withdrawn, .. } = *status.borrow_and_update();
             presence.seats = Some(seats);
             presence.withdrawn = Some(withdrawn);
-            presence.places = Some(true);
         }
         presence.posture = self.posture.as_mut().map(|posture| posture.borrow_and_update().posture);
         presence.draining = self.draining.as_mut().map(|draining| *draining.borrow_and_update());

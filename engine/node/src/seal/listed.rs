@@ -2,9 +2,9 @@
 //!
 //! Uses the fleet's record of keys. Tests: `engine/node/tests/node/unattended/reload.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 
 use super::{Keyring, Material};
 
@@ -16,15 +16,6 @@ pub(super) struct Listed(RwLock<Keys>);
 struct Keys {
     all: BTreeMap<String, Material>,
     active: Option<String>,
-}
-
-/// [`Keyring::active`] lends an id out, so each stays for the life of the process, once.
-pub(super) fn lasting(id: String) -> &'static str {
-    static IDS: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
-    let mut ids = IDS.lock();
-    let id = ids.get(&*id).copied().unwrap_or_else(|| id.leak());
-    ids.insert(id);
-    id
 }
 
 impl Listed {

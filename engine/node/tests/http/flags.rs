@@ -262,5 +262,4 @@ async fn lock_does_not_warn_of_the_log_filter_of_its_command() {
     let lock = ["lock", "job", "--url", "nats://127.0.0.1:1", "--token-file", "/dev/null", "--", "true"];
     let (exit, _, messages) = run_with(&lock, &variables, "").await;
     assert!(exit == 2 && messages.contains("the file is empty") && !messages.contains("RUST_LOG"), "{messages}");
-    assert!(run_with(&["config", "schema"], &variables, "").await.2.contains("warning: RUST_LOG"));
 }

@@ -107,7 +107,7 @@ async fn new_key_fits_the_node_file() {
     let file: toml::Value = toml::from_str(&lines).unwrap();
     let text = |field: &str| file["secrets"]["keys"][0][field].as_str().unwrap().to_owned();
     let ring = Keyring::new(&[Key { id: text("id"), material: text("material").into() }], None).unwrap();
-    assert_eq!((exit, ring.active()), (0, Some(&*text("id"))));
+    assert_eq!((exit, ring.active_id().as_deref()), (0, Some(&*text("id"))));
     assert_ne!(run_with(&["secrets", "keygen"], &[], "").await.1, lines);
 }
 

@@ -122,7 +122,7 @@ pub(super) async fn keys(site: &Site, ids: &BTreeSet<String>) -> Result<Keys, Er
     let mut keys = Keys::default();
     keys.fleet = on!(&site.plane, store => fleet_keys(bucket(store.buckets(), &OBJECTS)).await)?;
     keys.lacked = fleet::check(&site.keyring, keys.fleet.as_deref().map(str::as_bytes), ids.iter().cloned()).err();
-    keys.needs = if keys.lacked.is_some() && site.keyring.active().is_none() {
+    keys.needs = if keys.lacked.is_some() && site.keyring.active_id().is_none() {
         "A restore needs the missing key.".to_owned()
     } else {
         site.keyring.needed_for_restore()

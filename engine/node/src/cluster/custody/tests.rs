@@ -325,7 +325,7 @@ async fn backlog_goes_in_full_batches_without_a_pause_and_sealed() {
     assert_eq!(data.log().await, [0, 1, 2, 3, 4]);
     for count in [2, 2, 1] {
         let sealed = wire.next().await.unwrap().payload;
-        assert_eq!(crate::seal::sealed_with(&sealed), fleet.keyring.active());
+        assert_eq!(crate::seal::sealed_with(&sealed), fleet.keyring.active_id().as_deref());
         let batch: Value = serde_json::from_slice(&fleet.keyring.open("events", &sealed).unwrap()).unwrap();
         assert_eq!(batch["take"]["events"].as_array().unwrap().len(), count);
     }

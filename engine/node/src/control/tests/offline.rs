@@ -20,7 +20,7 @@ async fn import_into_a_stopped_node_is_active_after_its_start() {
     let offline = open().await;
     let mut document = company("one");
     document["providers"] = json!({"main": {"base_url": "http://localhost", "model": "m", "api_keys": ["${KEY}"]}});
-    assert_eq!(offline.preview(&document).await.unwrap().plan.seats_added, ["ada"]);
+    assert_eq!(offline.plan(&document).await.unwrap().plan.seats_added, ["ada"]);
     let id = offline.import(document.clone(), "first", author.clone()).await.unwrap().expect("it is new");
     assert_eq!(offline.import(document.clone(), "again", author.clone()).await.unwrap(), None);
     assert_eq!(offline.local.revisions(9, 0).await.unwrap().len(), 1, "unchanged content writes nothing");

@@ -74,9 +74,6 @@ impl Metric {
         }
     }
 
-    /// Has no effect: a scrape reads each gauge from its source.
-    pub(crate) fn record(&self, _: &[&'static str], _: Option<f64>) {}
-
     /// The labels with these values. An empty value leaves its label out.
     pub(super) fn pairs(&self, values: &[&str]) -> Vec<::metrics::Label> {
         debug_assert_eq!(values.len(), self.labels.len(), "the labels of {}", self.name);

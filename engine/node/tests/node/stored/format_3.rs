@@ -48,7 +48,7 @@ fn node_file(format: &str) -> String {
 fn keyring(home: &Path) -> Keyring {
     // Only `crewlet run` takes the `seat_ttl_seconds` of format 4. Both node files name the same database.
     fs::write(home.join("node.toml"), node_file(FORMAT)).unwrap();
-    crewlet::config::load(Some(&home.join("node.toml")), &|_| None).unwrap().keyring
+    crewlet::config::Settings::load(Some(&home.join("node.toml")), &|_| None).unwrap().keyring
 }
 
 /// Restores the buckets, and reads what both formats have. Also returns the time of the activation.

@@ -53,8 +53,8 @@ pub(crate) fn copy_database(home: &Path) {
 }
 
 pub(crate) fn keyring() -> Keyring {
-    let environment = |name: &str| (name == "NATS_URL").then(|| "nats://127.0.0.1".to_owned());
-    crewlet::config::load(Some(&path("format-2/node.toml")), &environment).unwrap().keyring
+    let environment = |name: &str| (name == "NATS_URL").then(|| "nats://127.0.0.1".into());
+    crewlet::config::Settings::load(Some(&path("format-2/node.toml")), &environment).unwrap().keyring
 }
 
 /// The summary and the document of a sealed body.

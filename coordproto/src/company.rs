@@ -30,7 +30,7 @@ mod warnings;
 
 pub use cron::Times;
 pub use document::{
-    Agent, Company, Integration, KeySource, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role,
+    Company, Integration, KeySource, McpServer, OwnServer, Placement, PreviousSecret, Provider, Register, Role,
     Schedule, Scheme,
 };
 pub use ignore::is_own_slack_post;

@@ -2,8 +2,7 @@
 //!
 //! `company/fields.rs` has the rules of each field. Tests: `company/tests.rs`.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde::de::{Deserializer, Error as _};
@@ -12,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::ignore::IgnoreRule;
 use super::problem::Problem;
-use super::template::{Template, Unset};
+use super::template::Template;
 use crate::tally::Ceilings;
 use crate::window::{Period, Zone};
 
@@ -42,35 +41,12 @@ pub struct Company {
     /// The seats, by handle.
     #[serde(default)]
     pub roles: BTreeMap<String, Role>,
+    /// What seats share, by name.
+    #[serde(default)]
+    pub(super) templates: BTreeMap<String, SeatTemplate>,
+    /// The company's `budget.reserve`.
     #[serde(skip)]
-    pub(super) templates: BTreeMap<String, Role>,
-    /// The name of each role's template, by handle.
-    #[serde(skip)]
-    pub(super) template_names: BTreeMap<String, String>,
-    /// Only the roles that differ from the default.
-    #[serde(skip)]
-    pub(super) agents: BTreeMap<String, Agent>,
-    /// The company's `budget.reserve`, and the seats that have their own.
-    #[serde(skip)]
-    pub(super) reserving: (bool, BTreeSet<String>),
-    /// Each `events`, by integration.
-    #[serde(skip)]
-    events: BTreeMap<String, Vec<String>>,
-    /// The integrations with `own_posts`.
-    #[serde(skip)]
-    pub(super) own_posts: BTreeSet<String>,
-    /// The integrations with `follow_threads`.
-    #[serde(skip)]
-    following: BTreeSet<String>,
-    /// Each `ignore`, by integration.
-    #[serde(skip)]
-    pub(super) ignore: BTreeMap<String, Vec<IgnoreRule>>,
-    /// Each `conversation`, by integration.
-    #[serde(skip)]
-    key_sources: BTreeMap<String, KeySource>,
-    /// Each `register.body`, by integration.
-    #[serde(skip)]
-    pub(super) register_bodies: BTreeMap<String, Map<String, Value>>,
+    pub(super) reserve: bool,
     #[serde(skip)]
     pub(super) references: BTreeMap<String, Vec<String>>,
     #[serde(skip)]
@@ -143,6 +119,20 @@ pub struct Integration {
     /// How the sender signs.
     #[serde(default)]
     pub scheme: Scheme,
+    /// The events that start a turn. `None` stands for all.
+    pub events: Option<Vec<String>>,
+    /// The rules for webhooks that start no turn. An empty list says that none is needed.
+    #[serde(default, deserialize_with = "ignore_rules")]
+    pub(super) ignore: Option<Vec<IgnoreRule>>,
+    /// Whether a message of the Slack app itself starts a turn.
+    #[serde(default)]
+    pub own_posts: bool,
+    /// Whether the seat gets only mentions in Slack channels, and replies in the threads that it follows.
+    #[serde(default)]
+    pub follow_threads: bool,
+    /// Where a webhook names its conversation.
+    #[serde(default, deserialize_with = "key_source")]
+    pub conversation: Option<KeySource>,
 }
 
 /// How a sender signs its webhooks.
@@ -213,11 +203,30 @@ pub struct Register {
     /// Headers of the request.
     #[serde(default)]
     pub headers: BTreeMap<String, Template>,
+    /// Further fields of the hook.
+    #[serde(default)]
+    pub body: Map<String, Value>,
+}
+
+/// The instructions and defaults that several seats share.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+pub(super) struct SeatTemplate {
+    instructions: Option<String>,
+    pub(super) provider: Option<String>,
+    #[serde(default = "max_rounds")]
+    max_rounds: u64,
+    #[serde(default, deserialize_with = "ceilings")]
+    pub(super) budget: Ceilings,
+    /// Its `budget.reserve`.
+    #[serde(skip)]
+    reserve: bool,
 }
 
 /// A seat.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct Role {
+    /// The name of the template whose instructions and defaults it gets.
+    pub template: Option<String>,
     /// What people call it.
     pub title: Option<String>,
     /// What the agent is to do. [`Company::instructions`] also has those of its template.
@@ -230,6 +239,9 @@ pub struct Role {
     /// Ceilings of this seat.
     #[serde(default, deserialize_with = "ceilings")]
     pub budget: Ceilings,
+    /// Its `budget.reserve`. [`Company::reserves`] also knows that of the company.
+    #[serde(skip)]
+    pub(super) reserve: bool,
     /// The nodes that may hold it.
     #[serde(default)]
     pub placement: Placement,
@@ -239,12 +251,6 @@ pub struct Role {
     /// The servers of which it gets a child of its own.
     #[serde(default)]
     pub mcp_servers: BTreeMap<String, OwnServer>,
-}
-
-/// What a role adds to its requests, and which tools it gets. [`Company::agent`] returns it.
-#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
-#[non_exhaustive]
-pub struct Agent {
     /// Fields that are merged into each request, after those of the provider. `null` removes one.
     #[serde(default)]
     pub body: Map<String, Value>,
@@ -306,94 +312,50 @@ pub struct OwnServer {
     pub headers: BTreeMap<String, Template>,
 }
 
+impl Role {
+    /// Takes the defaults of its template for the fields that it has not `written` itself.
+    fn inherit(&mut self, template: &SeatTemplate, written: &Value) {
+        if self.provider.is_none() {
+            self.provider.clone_from(&template.provider);
+        }
+        if written.get("max_rounds").is_none() {
+            self.max_rounds = template.max_rounds;
+        }
+        if written.get("budget").is_none() {
+            self.budget = template.budget;
+            self.reserve = template.reserve;
+        }
+    }
+}
+
 impl Company {
     /// Decodes the parts of a document that keep the rules of their fields.
     pub(super) fn typed(sound: &Value) -> Result<Company, serde_json::Error> {
         let mut company = Company::deserialize(sound)?;
-        company.reserving.0 = sound["budget"]["reserve"] == true;
-        for (name, template) in sound["templates"].as_object().into_iter().flatten() {
-            company.templates.insert(name.clone(), Role::deserialize(template)?);
+        company.reserve = has_reserve(sound);
+        for (name, template) in &mut company.templates {
+            template.reserve = has_reserve(&sound["templates"][name]);
         }
-        for (handle, role) in sound["roles"].as_object().into_iter().flatten() {
-            company.inherit(handle, role);
-            let budget = role.get("budget").or_else(|| sound["templates"][role["template"].as_str()?].get("budget"));
-            company.reserving.1.extend(budget.filter(|budget| budget["reserve"] == true).map(|_| handle.clone()));
-            let agent = Agent::deserialize(role)?;
-            if agent != Agent::default() {
-                company.agents.insert(handle.clone(), agent);
-            }
-        }
-        for (name, integration) in sound["integrations"].as_object().into_iter().flatten() {
-            if integration["events"].is_array() {
-                company.events.insert(name.clone(), Vec::deserialize(&integration["events"])?);
-            }
-            if let Some(rules) = integration["ignore"].as_array() {
-                let rules = rules.iter().filter_map(|rule| IgnoreRule::read(rule.as_str()?));
-                company.ignore.insert(name.clone(), rules.collect());
-            }
-            if integration["own_posts"] == true {
-                company.own_posts.insert(name.clone());
-            }
-            if integration["follow_threads"] == true {
-                company.following.insert(name.clone());
-            }
-            if let Some(source) = integration["conversation"].as_str().and_then(KeySource::read) {
-                company.key_sources.insert(name.clone(), source);
-            }
-            if let Some(body) = integration["register"]["body"].as_object() {
-                company.register_bodies.insert(name.clone(), body.clone());
+        for (handle, role) in &mut company.roles {
+            let written = &sound["roles"][handle];
+            role.reserve = has_reserve(written);
+            if let Some(template) = role.template.as_ref().and_then(|name| company.templates.get(name)) {
+                role.inherit(template, written);
             }
         }
         Ok(company)
     }
 
-    /// Gives a role the small fields of its template that it has not `written` itself.
-    fn inherit(&mut self, handle: &str, written: &Value) {
-        let Some(name) = written["template"].as_str() else { return };
-        self.template_names.insert(handle.to_owned(), name.to_owned());
-        let Some((role, template)) = self.roles.get_mut(handle).zip(self.templates.get(name)) else { return };
-        role.provider = role.provider.take().or_else(|| template.provider.clone());
-        if written.get("max_rounds").is_none() {
-            role.max_rounds = template.max_rounds;
-        }
-        if written.get("budget").is_none() {
-            role.budget = template.budget;
-        }
-    }
-
-    pub(super) fn template(&self, handle: &str) -> Option<&Role> {
-        self.templates.get(self.template_names.get(handle)?)
+    pub(super) fn template(&self, role: &Role) -> Option<&SeatTemplate> {
+        self.templates.get(role.template.as_ref()?)
     }
 
     /// What a seat's agent is to do: the instructions of its template, and then its own.
     pub fn instructions(&self, handle: &str) -> impl Iterator<Item = &str> {
-        [self.template(handle), self.roles.get(handle)].into_iter().filter_map(|role| role?.instructions.as_deref())
-    }
-
-    /// The events that an integration takes. `None` if it names none, and takes all.
-    pub fn events(&self, integration: &str) -> Option<&[String]> {
-        self.events.get(integration).map(Vec::as_slice)
-    }
-
-    /// The `follow_threads` of an integration.
-    pub fn follows_threads(&self, integration: &str) -> bool {
-        self.following.contains(integration)
-    }
-
-    /// The `conversation` of an integration.
-    pub fn key_source(&self, integration: &str) -> Option<&KeySource> {
-        self.key_sources.get(integration)
-    }
-
-    /// The `register.body` of an integration.
-    pub fn register_body(&self, integration: &str) -> Option<&Map<String, Value>> {
-        self.register_bodies.get(integration)
-    }
-
-    /// What a role adds to its requests, and its tools. The default for a role that states neither.
-    pub fn agent(&self, handle: &str) -> &Agent {
-        static PLAIN: LazyLock<Agent> = LazyLock::new(Agent::default);
-        self.agents.get(handle).unwrap_or(&PLAIN)
+        let role = self.roles.get(handle);
+        let shared = role.and_then(|role| self.template(role)?.instructions.as_deref());
+        let own = role.and_then(|role| role.instructions.as_deref());
+        shared.into_iter().chain(own)
     }
 
     /// The provider of a seat, with its name. `None` when the company has no provider.
@@ -410,19 +372,26 @@ impl Company {
         &self.references
     }
 
-    /// Every use of a variable that has no value. A node checks this before it builds anything.
-    pub fn unset(&self, is_set: impl Fn(&str) -> bool) -> Vec<Problem> {
-        let unset = self.references.iter().filter(|(name, _)| !is_set(name));
-        let rule = |name: &str| Unset { name: name.to_owned() }.to_string();
-        unset
-            .flat_map(|(name, paths)| paths.iter().map(move |path| Problem { path: path.clone(), rule: rule(name) }))
-            .collect()
-    }
-
     /// What an operator should know although the document is accepted.
     pub fn warnings(&self) -> &[Problem] {
         &self.warnings
     }
+}
+
+/// Whether the `budget` of a company, a template or a role has `reserve`.
+fn has_reserve(owner: &Value) -> bool {
+    owner["budget"]["reserve"] == true
+}
+
+fn ignore_rules<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<IgnoreRule>>, D::Error> {
+    let texts = Vec::<String>::deserialize(deserializer)?;
+    let rules: Option<Vec<IgnoreRule>> = texts.iter().map(|text| IgnoreRule::read(text)).collect();
+    rules.map(Some).ok_or_else(|| D::Error::custom("not a rule"))
+}
+
+fn key_source<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<KeySource>, D::Error> {
+    let text = String::deserialize(deserializer)?;
+    KeySource::read(&text).map(Some).ok_or_else(|| D::Error::custom("not a source of keys"))
 }
 
 fn utc() -> Zone {

@@ -151,17 +151,17 @@ fn value(text: &str) -> Option<(Option<String>, &str)> {
 impl Company {
     /// Names the rule by which an integration ignores a webhook. `field` returns the value at a JSON pointer, as a text.
     pub fn ignoring_rule(&self, integration: &str, field: impl Fn(&str) -> Option<String>) -> Option<String> {
-        if let Some(index) = self.ignore.get(integration).into_iter().flatten().position(|rule| rule.matches(&field)) {
+        let integration = self.integrations.get(integration)?;
+        if let Some(index) = integration.ignore.iter().flatten().position(|rule| rule.matches(&field)) {
             return Some(format!("`ignore[{index}]`"));
         }
-        if self.integrations.get(integration)?.scheme != Scheme::Slack {
+        if integration.scheme != Scheme::Slack {
             return None;
         }
-        if !self.own_posts.contains(integration) && is_own_slack_post(&field) {
+        if !integration.own_posts && is_own_slack_post(&field) {
             return Some("the default for the app's own posts".to_owned());
         }
-        let takes_changes =
-            self.events(integration).into_iter().flatten().any(|name| name == "message.message_changed");
+        let takes_changes = integration.events.iter().flatten().any(|name| name == "message.message_changed");
         (!takes_changes && SLACK_PREVIEW.matches(&field)).then(|| "the default for link previews".to_owned())
     }
 }

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 
 use serde::{Deserialize, Serialize};
 
-use super::document::{Company, McpServer, Placement, Provider};
+use super::document::{Company, McpServer, Placement, Provider, Role};
 use crate::tally::Ceilings;
 use crate::window::Period;
 
@@ -141,7 +141,7 @@ pub fn plan(from: Option<&Company>, to: &Company) -> Plan {
         let (old_name, old) = from.provider(earlier).unzip();
         let (new_name, new) = to.provider(role).unzip();
         if *other_additions.entry((old_name, new_name)).or_insert_with(|| additions(old) != additions(new))
-            || from.agent(handle) != to.agent(handle)
+            || agent_settings(earlier) != agent_settings(role)
             || from.reserves(Some(handle)) != to.reserves(Some(handle))
             || earlier.mcp_servers.keys().ne(role.mcp_servers.keys())
         {
@@ -149,6 +149,14 @@ pub fn plan(from: Option<&Company>, to: &Company) -> Plan {
         }
     }
     plan
+}
+
+/// What a role adds to its requests, which tools it gets, and how its turns run.
+fn agent_settings(role: &Role) -> impl PartialEq {
+    let requests = (&role.body, &role.headers, &role.tools, &role.asks);
+    let turns = (role.wakes_per_second, role.concurrent_conversations, role.require_conversation);
+    let memory = (role.remember_calls, role.remember_shared_calls);
+    (requests, turns, memory)
 }
 
 /// All that a provider adds to a seat's requests.

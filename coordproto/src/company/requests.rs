@@ -55,8 +55,7 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     }
     for (handle, role) in &company.roles {
         let at = roles.key(handle);
-        let agent = company.agent(handle);
-        provider_headers(&mut found, &at, &agent.headers, company.provider(role).map(|(_, provider)| provider));
+        provider_headers(&mut found, &at, &role.headers, company.provider(role).map(|(_, provider)| provider));
         let own_servers = at.key("mcp_servers");
         let tools = at.key("tools");
         for (name, own) in &role.mcp_servers {
@@ -64,7 +63,7 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
                 transport(&mut found, &own_servers.key(name), server, &[("env", !own.env.is_empty())], &own.headers);
             }
         }
-        for (index, entry) in agent.tools.iter().flatten().enumerate().filter(|_| readable(&servers)) {
+        for (index, entry) in role.tools.iter().flatten().enumerate().filter(|_| readable(&servers)) {
             let at = tools.item(index);
             let name = entry.split_once('/').map_or(&**entry, |(server, _)| server);
             check_name(&mut found, &at, "server in mcp_servers", &company.mcp_servers, name);

@@ -8,15 +8,15 @@ use super::problem::{At, Problem};
 impl Company {
     /// Whether the company's budget has `reserve`, or that of this seat.
     pub fn reserves(&self, seat: Option<&str>) -> bool {
-        self.reserving.0 || seat.is_some_and(|seat| self.reserving.1.contains(seat))
+        self.reserve || seat.and_then(|seat| self.roles.get(seat)).is_some_and(|role| role.reserve)
     }
 
     /// The most tokens of an answer, by the `body` of the seat and of its provider. `None` without a limit.
     pub fn answer_tokens_max(&self, seat: &str) -> Option<u64> {
-        let own = &self.agent(seat).body;
-        let (_, provider) = self.provider(self.roles.get(seat)?)?;
+        let role = self.roles.get(seat)?;
+        let (_, provider) = self.provider(role)?;
         let number =
-            |name: &str| own.get(name).or_else(|| provider.body.get(name))?.as_u64().filter(|number| *number > 0);
+            |name: &str| role.body.get(name).or_else(|| provider.body.get(name))?.as_u64().filter(|number| *number > 0);
         number("max_tokens").max(number("max_completion_tokens"))
     }
 }

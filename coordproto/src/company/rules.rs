@@ -33,8 +33,8 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     for (handle, role) in &company.roles {
         let at = all_roles.key(handle);
         let at_provider = at.key("provider");
-        let named = company.template_names.get(handle);
-        let template = company.template(handle);
+        let named = role.template.as_ref();
+        let template = company.template(role);
         if let Some(name) = named
             .filter(|name| template.is_none() && readable("templates") && readable(&templates.key(name).to_string()))
         {
@@ -52,11 +52,11 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
             }
             _ => {}
         }
-        let asks = &company.agent(handle).asks;
+        let asks = &role.asks;
         let at_asks = at.key("asks");
         // A broken item is missing from the list, which moves the later ones.
         if !asks.is_empty() && (0..=asks.len()).all(|index| readable(&at_asks.item(index).to_string())) {
-            check_asks(&mut found, &at_asks, company, handle);
+            check_asks(&mut found, &at_asks, company, handle, asks);
         }
         let own = at.key("mcp_servers");
         for name in role.mcp_servers.keys().filter(|_| servers) {
@@ -74,15 +74,13 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
             check_name(&mut found, &at.key("seat"), "seat in roles", &company.roles, &integration.seat);
         }
         let at_key = at.key("conversation");
-        if company.agent(&integration.seat).require_conversation
-            && company.key_source(name).is_none()
+        if company.roles.get(&integration.seat).is_some_and(|role| role.require_conversation)
+            && integration.conversation.is_none()
             && readable(&at_key.to_string())
         {
             found.push(at_key.problem("missing; its seat has require_conversation"));
         }
-        if company.follows_threads(name)
-            && integration.scheme != Scheme::Slack
-            && readable(&at.key("scheme").to_string())
+        if integration.follow_threads && integration.scheme != Scheme::Slack && readable(&at.key("scheme").to_string())
         {
             found.push(at.key("follow_threads").problem("needs the scheme slack"));
         }
@@ -93,9 +91,9 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
     problems.append(&mut found);
 }
 
-fn check_asks(found: &mut Vec<Problem>, at: &At, company: &Company, handle: &str) {
+fn check_asks(found: &mut Vec<Problem>, at: &At, company: &Company, handle: &str, asks: &[String]) {
     let mut seen = BTreeSet::new();
-    for (index, name) in company.agent(handle).asks.iter().enumerate() {
+    for (index, name) in asks.iter().enumerate() {
         if name == handle {
             found.push(at.item(index).problem("a seat cannot ask itself"));
         } else if seen.insert(name) {

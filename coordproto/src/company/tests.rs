@@ -89,13 +89,11 @@ fn a_document_is_read_whole() {
 }
 
 #[test]
-fn a_variable_without_a_value_is_named_at_each_use() {
+fn references_name_each_use_of_a_variable_once() {
     let mut value = acme();
     value["mcp_servers"]["wiki"]["args"] = json!(["${WIKI}", "${WIKI}${WIKI}"]);
-    let unset = Company::read(&value).unwrap().unset(|name| name != "WIKI");
-    let found: Vec<_> = unset.iter().map(Problem::to_string).collect();
-    let uses = ["args[0]", "args[1]", "env.TOKEN"].map(|part| format!("mcp_servers.wiki.{part}: ${{WIKI}} is not set"));
-    assert_eq!(found, uses);
+    let uses = ["args[0]", "args[1]", "env.TOKEN"].map(|part| format!("mcp_servers.wiki.{part}"));
+    assert_eq!(Company::read(&value).unwrap().references()["WIKI"], uses);
 }
 
 #[test]

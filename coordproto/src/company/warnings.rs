@@ -85,7 +85,7 @@ fn seats(company: &Company, found: &mut Found) {
     let roles = At::Root.key("roles");
     budget(&company.budget, None, &At::Root.key("budget"), found);
     let templates = At::Root.key("templates");
-    let named = BTreeSet::from_iter(company.template_names.values());
+    let named = BTreeSet::from_iter(company.roles.values().filter_map(|role| role.template.as_ref()));
     for (name, template) in &company.templates {
         budget(&template.budget, Some(&company.budget), &templates.key(name).key("budget"), found);
         if !named.contains(name) {
@@ -101,13 +101,13 @@ fn seats(company: &Company, found: &mut Found) {
         for (map, name) in own_servers.chain(role.provider.iter().map(|name| ("providers", name))) {
             found.used.extend(is_note(name).then(|| At::Root.key(map).key(name).to_string()));
         }
-        if company.template(handle).is_none_or(|template| template.budget != role.budget) {
+        if company.template(role).is_none_or(|template| template.budget != role.budget) {
             budget(&role.budget, Some(&company.budget), &at.key("budget"), found);
         }
-        if company.agent(handle).remember_shared_calls && company.agent(handle).remember_calls == Some(false) {
+        if role.remember_shared_calls && role.remember_calls == Some(false) {
             found.add(&at.key("remember_shared_calls"), "no effect, because remember_calls is false");
         }
-        let Some(tools) = &company.agent(handle).tools else { continue };
+        let Some(tools) = &role.tools else { continue };
         let used: BTreeSet<&str> = tools.iter().filter_map(|tool| tool.split('/').next()).collect();
         for name in role.mcp_servers.keys().filter(|name| !used.contains(name.as_str())) {
             found.add(&at.key("mcp_servers").key(name), "the seat's tools name nothing of this server; add it there");
@@ -135,7 +135,8 @@ fn budget(ceilings: &Ceilings, company: Option<&Ceilings>, at: &At, found: &mut 
 }
 
 fn replaced_budgets(company: &Company, document: &Value, found: &mut Found) {
-    for (handle, template) in &company.template_names {
+    for (handle, role) in &company.roles {
+        let Some(template) = &role.template else { continue };
         // An empty budget is the way to remove all ceilings.
         let Some(own) = document["roles"][handle]["budget"].as_object().filter(|own| !own.is_empty()) else { continue };
         let shared = &document["templates"][template]["budget"];
@@ -156,7 +157,7 @@ fn integrations(company: &Company, document: &Value, found: &mut Found) {
     for (name, integration) in &company.integrations {
         let at = all.key(name);
         let scheme = integration.scheme;
-        let events = company.events(name);
+        let events = integration.events.as_deref();
         for (index, event) in events.into_iter().flatten().enumerate().filter(|(_, event)| *event != "*") {
             if event.contains(['*', ',']) || (event.contains(' ') && !event.contains(" Hook")) {
                 let rule =
@@ -175,15 +176,16 @@ fn integrations(company: &Company, document: &Value, found: &mut Found) {
         };
         // A sender of the operator's own has the default scheme too.
         let is_known_sender = document["integrations"][name]["scheme"].is_string()
-            || company.key_source(name) == Some(&KeySource::GithubIssue)
+            || integration.conversation == Some(KeySource::GithubIssue)
             || name.starts_with("git")
             || has_git_tools;
-        let has_tools = match &company.agent(&integration.seat).tools {
+        let role = &company.roles[&integration.seat];
+        let has_tools = match &role.tools {
             Some(tools) => !tools.is_empty(),
-            None => has_shared_tools || !company.roles[&integration.seat].mcp_servers.is_empty(),
+            None => has_shared_tools || !role.mcp_servers.is_empty(),
         };
         let gets_comments = events.map_or(is_known_sender, |events| events.iter().any(is_comment));
-        if has_tools && gets_comments && !company.ignore.contains_key(name) {
+        if has_tools && gets_comments && integration.ignore.is_none() {
             let advice = format!("Name its account with ignore: [\"{rule}\"], or write ignore: [] if it posts none");
             found.add(&at, &format!("the agent would answer its own comments without end. {advice}"));
         }

@@ -44,11 +44,14 @@ fn each_addition_raises_the_version() {
 #[test]
 fn additions_are_read_and_have_defaults() {
     let company = Company::read(&with_all()).unwrap();
-    let (fast, ada) = (&company.providers["fast"], company.agent("ada"));
+    let (fast, ada) = (&company.providers["fast"], &company.roles["ada"]);
     assert_eq!((&fast.body["temperature"], fast.api_key_header.as_deref()), (&json!(0.2), Some("api-key")));
     assert_eq!((&ada.body["temperature"], ada.headers.len()), (&Value::Null, 2));
     assert_eq!(ada.tools.as_deref().unwrap(), ["wiki", "mail/send"]);
-    assert_eq!((company.agent("bob"), company.agents.len()), (&Agent::default(), 1));
+    let bob = &company.roles["bob"];
+    assert!(bob.body.is_empty() && bob.headers.is_empty() && bob.asks.is_empty());
+    assert_eq!((&bob.tools, bob.concurrent_conversations, bob.remember_calls), (&None, None, None));
+    assert!(!bob.require_conversation && !bob.remember_shared_calls);
     assert_eq!(company.references()["ADA_USER"], ["roles.ada.headers.X-User"]);
     assert_eq!(company.mcp_servers["crm"].url.as_ref().unwrap().verbatim(), "https://crm.example.com");
     assert_eq!(["wiki", "crm"].map(|name| company.mcp_servers[name].timeout_seconds), [86_400, 120]);
@@ -82,7 +85,7 @@ fn rate_counts_by_the_second_and_refuses_other_windows() {
         value
     };
     let company = Company::adopt(&with(json!({"second": 1e4, "x-note": "a note"}))).unwrap();
-    assert_eq!(["ada", "bob"].map(|seat| company.agent(seat).wakes_per_second), [Some(10_000), None]);
+    assert_eq!(["ada", "bob"].map(|seat| company.roles[seat].wakes_per_second), [Some(10_000), None]);
     for (rate, want) in [
         (json!({"second": 0}), "roles.ada.rate.second: a whole number from 1 to 10000"),
         (json!({"second": 10_001}), "roles.ada.rate.second: a whole number from 1 to 10000"),

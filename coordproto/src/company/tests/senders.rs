@@ -134,7 +134,7 @@ fn ignore_rule_or_pointer_that_probably_never_matches_is_a_warning() {
 #[test]
 fn follow_threads_needs_slack_and_raises_the_version() {
     let document = with(json!({"scheme": "slack", "follow_threads": true}));
-    assert!(version(&document) == 5 && Company::read(&document).unwrap().follows_threads("i"));
+    assert!(version(&document) == 5 && Company::read(&document).unwrap().integrations["i"].follow_threads);
     assert_eq!(
         problems(&with(json!({"follow_threads": true}))),
         ["integrations.i.follow_threads: needs the scheme slack"]

@@ -134,7 +134,7 @@ pub(super) async fn message(
     if conversation.is_some_and(|key| *message.conversation.get_or_insert_with(|| key.clone()) != key) {
         return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
     }
-    if message.conversation.is_none() && applied.company.agent(&handle).require_conversation {
+    if message.conversation.is_none() && applied.company.roles[&handle].require_conversation {
         check_current(&control, &applied)?;
         let why = format!("the seat {handle} has `require_conversation`, and the message has no key");
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_argument")
@@ -192,7 +192,7 @@ pub(super) async fn webhook(
     let crate::control::Dependencies { env, plane, .. } = control.deps();
     let request = Request { integration: &integration, headers: &headers, body: &body };
     let stored = Box::pin(async {
-        if applied.company.key_source(&integration).is_some() {
+        if applied.company.integrations[&integration].conversation.is_some() {
             intake::allow_key(env, plane, &api.0.builds).await?;
         }
         intake::webhook(env, plane, &applied, request).await

@@ -41,7 +41,7 @@ impl<'a> Held<'a> {
 
     /// The role's `concurrent_conversations`.
     pub(super) fn concurrency(&self) -> Option<usize> {
-        self.shared.runtime.current()?.company.agent(self.seat.handle()).concurrent_conversations
+        self.shared.runtime.current()?.company.roles.get(self.seat.handle())?.concurrent_conversations
     }
 
     /// Whether a lane may begin before another one has ended. A node of an older release could not read their head.

@@ -190,7 +190,7 @@ impl LaneRun<'_> {
         let Some(()) = unless(ended(held.seat), runtime.confirmed()).await else { return Ok(Next::Read) };
         self.journal.is_held()?;
         let mut passage = None;
-        if let Some(cap) = runtime.current().and_then(|applied| applied.company.agent(seat).wakes_per_second) {
+        if let Some(cap) = runtime.current().and_then(|applied| applied.company.roles.get(seat)?.wakes_per_second) {
             let flow = Box::pin(held.valve.pass(plane, seat, cap, held.concurrency().unwrap_or(1)));
             match unless(ended(held.seat), flow).await.transpose()? {
                 None => return Ok(Next::Read),

@@ -47,8 +47,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let began = env.now();
     let mut past = shared.histories.take(env, plane, seat, conversation).await?;
     // In the shared history, the results for one sender would reach the turns of all others.
-    let agent = company.agent(handle);
-    let keeps_calls = agent.remember_calls != Some(false) && (conversation.is_some() || agent.remember_shared_calls);
+    let keeps_calls = role.remember_calls != Some(false) && (conversation.is_some() || role.remember_shared_calls);
     if !keeps_calls {
         past.record.calls.clear();
     }

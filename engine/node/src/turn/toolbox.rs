@@ -47,10 +47,11 @@ impl Toolbox {
     /// The tools that a seat has now, as its role chooses them.
     pub(super) async fn of(servers: &Servers, applied: &Applied, seat: &str) -> Toolbox {
         let company = &applied.company;
-        let is_own = |name: &str| company.roles.get(seat).is_some_and(|role| role.mcp_servers.contains_key(name));
+        let role = company.roles.get(seat);
+        let is_own = |name: &str| role.is_some_and(|role| role.mcp_servers.contains_key(name));
         let all = company.mcp_servers.iter().filter(|(name, server)| server.shared || is_own(name));
         let all: Vec<&str> = all.map(|(name, _)| name.as_str()).collect();
-        let choice = Choice(company.agent(seat).tools.as_deref());
+        let choice = Choice(role.and_then(|role| role.tools.as_deref()));
         let chosen: Vec<&str> = all.iter().copied().filter(|server| choice.uses(server)).collect();
 
         // The node's own tool comes first, so that the limit never leaves it out.

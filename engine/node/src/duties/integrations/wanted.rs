@@ -92,7 +92,7 @@ impl Wanted {
             headers.insert(header, value);
         }
         let secret = resolve("signing_secret", &integration.signing_secret)?;
-        let body = company.register_body(name).cloned().unwrap_or_default();
+        let body = register.body.clone();
 
         let mut hook = Hook::default();
         hook.address = format!("{}/webhooks/{name}", base.trim_end_matches('/'));

@@ -31,7 +31,7 @@ const GITHUB_ISSUE: [&[&str]; 2] =
 /// The key of a webhook with this text. One that names no conversation gets its own, so that it shares nothing.
 pub(crate) fn of(company: &Company, posted: &Posted, text: &str) -> Option<ConversationKey> {
     let name = &posted.hook.integration;
-    Some(match values(company.key_source(name)?, text) {
+    Some(match values(company.integrations.get(name)?.conversation.as_ref()?, text) {
         Some(values) => ConversationKey::derived(name, &values),
         None => {
             let id = posted.delivery_id();

@@ -12,10 +12,11 @@ use super::senders::{field, json_at};
 pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str, is_thread_reply: bool) -> Option<String> {
     let name = &posted.hook.integration;
     let event = posted.event.as_deref();
-    let scheme = company.integrations.get(name)?.scheme;
+    let integration = company.integrations.get(name)?;
+    let scheme = integration.scheme;
     let is_named = |wanted: &[String], event| spellings(scheme, event, text).iter().any(|name| wanted.contains(name));
     let is_ping = (scheme, event) == (Scheme::Github, Some("ping"));
-    let is_taken = match company.events(name) {
+    let is_taken = match integration.events.as_deref() {
         Some(wanted) if event.is_some_and(|event| is_named(wanted, event)) => true,
         wanted => !is_ping && wanted.is_none_or(|wanted| wanted.iter().any(|name| name == "*")),
     };

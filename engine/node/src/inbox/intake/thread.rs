@@ -40,7 +40,8 @@ pub(crate) enum ThreadEventKind {
 
 /// `None` for an event to which `follow_threads` does not apply, such as a direct message or a reaction.
 pub(crate) fn of(company: &Company, posted: &Posted, body: &str) -> Option<ThreadEvent> {
-    let event = posted.event.as_deref().filter(|_| company.follows_threads(&posted.hook.integration))?;
+    let integration = company.integrations.get(&posted.hook.integration)?;
+    let event = posted.event.as_deref().filter(|_| integration.follow_threads)?;
     let at = |pointer: &str| field(body, pointer);
     let is_direct = || at("/event/channel_type").is_some_and(|kind| DIRECT.contains(&kind.as_str()));
     if !["message", "app_mention"].contains(&event) || is_direct() {

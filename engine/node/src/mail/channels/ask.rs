@@ -99,10 +99,11 @@ impl Asker<'_> {
     }
 
     fn may_ask(&self, asked: &str) -> Result<(), String> {
-        if self.conversation.is_none() && self.company.agent(asked).require_conversation {
+        let roles = &self.company.roles;
+        if self.conversation.is_none() && roles.get(asked).is_some_and(|role| role.require_conversation) {
             return Err(format!("{asked} takes only messages of a conversation, and this turn has none"));
         }
-        match &self.company.agent(self.seat).asks[..] {
+        match roles.get(self.seat).map_or(&[][..], |role| &role.asks) {
             asks if asks.iter().any(|allowed| allowed == asked) => Ok(()),
             [] => Err("you may ask no seat".to_owned()),
             asks => Err(format!("you may ask only these seats: {}", cut(&asks.join(", "), 1000))),

@@ -51,7 +51,7 @@ impl Arguments {
 
 /// The tool as a request lists it. `None` for a role that may ask no seat.
 pub(crate) fn offered(company: &Company, seat: &str) -> Option<Value> {
-    let asks = &company.agent(seat).asks;
+    let asks = &company.roles.get(seat)?.asks;
     if asks.is_empty() {
         return None;
     }

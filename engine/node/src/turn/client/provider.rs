@@ -76,7 +76,6 @@ impl Provider {
     pub(crate) fn resolve(applied: &Applied, handle: &str) -> Result<Provider, String> {
         let role = applied.company.roles.get(handle).ok_or("the company has no such seat")?;
         let (name, stated) = applied.company.provider(role).ok_or("the seat has no provider")?;
-        let agent = applied.company.agent(handle);
         let fault = |why: &str| format!("the provider {name}: {why}");
         // A secret that was read from a file often ends with a line break.
         let trimmed = |text: Zeroizing<String>| Zeroizing::new(text.trim().to_owned());
@@ -100,7 +99,7 @@ impl Provider {
             keys.push(Key { credential, header: None });
         }
         let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]);
-        for (name, value) in stated.headers.iter().chain(&agent.headers) {
+        for (name, value) in stated.headers.iter().chain(&role.headers) {
             let secret = resolve(value)?;
             let unfit = || fault(&format!("the header {name} has characters that no header has"));
             let (name, value) = header(name, &secret).ok_or_else(unfit)?;
@@ -108,14 +107,14 @@ impl Provider {
             secrets.extend(secret.strip_prefix("Bearer ").map(|token| Zeroizing::new(token.to_owned())));
             secrets.push(secret);
         }
-        let templates = stated.api_keys.iter().chain(stated.headers.values()).chain(agent.headers.values());
+        let templates = stated.api_keys.iter().chain(stated.headers.values()).chain(role.headers.values());
         let references = templates.chain([&stated.base_url]).flat_map(Template::references);
         secrets.extend(references.filter_map(|name| applied.values.get(name)).map(trimmed));
 
         let mut fields = Map::from_iter([("model".to_owned(), resolve(&stated.model)?.as_str().into())]);
         merge(&mut fields, &stated.body);
-        merge(&mut fields, &agent.body);
-        let tool_choice = agent.body.get("tool_choice").or_else(|| stated.body.get("tool_choice"));
+        merge(&mut fields, &role.body);
+        let tool_choice = role.body.get("tool_choice").or_else(|| stated.body.get("tool_choice"));
         let url = endpoint(&resolve(&stated.base_url)?).ok_or_else(|| fault("base_url is not an HTTP URL"))?;
         Ok(Provider {
             name: name.to_owned(),

@@ -239,8 +239,8 @@ impl Requests<'_> {
 
     fn has_several_models(&self) -> bool {
         let company = self.budget.company;
-        let mut own_models = company.roles.iter().filter(|(seat, _)| company.agent(seat).body.contains_key("model"));
-        own_models.any(|(_, role)| company.provider(role).is_some_and(|(name, _)| name == self.provider.name()))
+        let mut own_models = company.roles.values().filter(|role| role.body.contains_key("model"));
+        own_models.any(|role| company.provider(role).is_some_and(|(name, _)| name == self.provider.name()))
     }
 
     fn breaker<T>(&self, key: &Key, work: impl FnOnce(&mut Breaker) -> T) -> T {

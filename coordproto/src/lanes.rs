@@ -7,9 +7,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use crate::record::conversation::ConversationKey;
 use crate::record::journal::Turn;
 
-/// The first version of the company document whose builds read a head with several turns.
-pub const SINCE_VERSION: u32 = 4;
-
 /// The most conversations of a seat that wait for a cause of their own. Further ones wait behind them.
 const ASIDE_MAX: usize = 256;
 

@@ -41,11 +41,11 @@ pub enum End {
     /// An operator removed the delivery.
     Dropped,
     /// An operator erased its conversation, with the replies.
-    Erased = 8,
+    Erased,
     /// An end that this build does not know.
-    // Serde needs it last, and it keeps its released number.
+    // Serde needs it last.
     #[serde(other)]
-    Other = 7,
+    Other,
 }
 
 impl End {

@@ -24,9 +24,6 @@ fn changed_provider_url_is_in_the_preview() {
     }]);
     let preview = preview(&acme(), &to);
     assert_eq!(json!(preview.fields), want);
-    // A client of release 0.1.0 reads the same reply, and a node of that release sends only the plan.
-    assert_eq!(serde_json::from_value::<Plan>(json!(preview)).unwrap(), preview.plan);
-    assert_eq!(serde_json::from_value::<Preview>(json!(preview.plan)).unwrap().plan, preview.plan);
 }
 
 /// The comparison needs no valid values, so each field gets two of its kind.

@@ -28,7 +28,7 @@ impl Announcement {
         Announcement { id: Some(id.to_owned()), ..self }
     }
 
-    /// Reads a message. `None` for an empty one, as release 0.1.0 sends it, and for any other form.
+    /// Reads a message. `None` for an empty one, which only wakes the seat, and for any other form.
     pub fn decode(message: &[u8]) -> Option<Announcement> {
         serde_json::from_slice(message).ok()
     }

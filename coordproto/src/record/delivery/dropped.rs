@@ -36,14 +36,14 @@ pub struct Tally {
     integrations: BTreeMap<String, Dropped>,
     /// Whether an integration found no room.
     is_partial: bool,
-    /// The count and the last reason, by integration. Release 0.3.0 does not count them.
-    filtered: Option<BTreeMap<String, (u64, String)>>,
+    /// The count and the last reason, by integration.
+    filtered: BTreeMap<String, (u64, String)>,
 }
 
 impl Tally {
     /// Begins to count.
     pub fn new(since: Timestamp) -> Tally {
-        Tally { since, integrations: BTreeMap::new(), is_partial: false, filtered: Some(BTreeMap::new()) }
+        Tally { since, integrations: BTreeMap::new(), is_partial: false, filtered: BTreeMap::new() }
     }
 
     /// Counts one webhook.
@@ -61,8 +61,8 @@ impl Tally {
 
     /// Counts one filtered webhook.
     pub fn add_filtered(&mut self, integration: &str, why: String) {
-        if let Some(all) = self.filtered.as_mut().filter(|all| all.len() < COUNTED || all.contains_key(integration)) {
-            let one = all.entry(integration.to_owned()).or_default();
+        if self.filtered.len() < COUNTED || self.filtered.contains_key(integration) {
+            let one = self.filtered.entry(integration.to_owned()).or_default();
             *one = (one.0 + 1, why);
         }
     }
@@ -71,11 +71,9 @@ impl Tally {
     pub fn of(&self, integration: &str) -> Option<Dropped> {
         let zero = || (!self.is_partial).then(|| Dropped { since: self.since, ..Dropped::default() });
         let mut one = self.integrations.get(integration).cloned().or_else(zero)?;
-        if let Some(all) = &self.filtered {
-            let (count, why) = all.get(integration).cloned().unzip();
-            one.filtered = count.or_else(|| (all.len() < COUNTED).then_some(0));
-            one.why_filtered = why;
-        }
+        let (count, why) = self.filtered.get(integration).cloned().unzip();
+        one.filtered = count.or_else(|| (self.filtered.len() < COUNTED).then_some(0));
+        one.why_filtered = why;
         Some(one)
     }
 }
@@ -83,12 +81,6 @@ impl Tally {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn filtered_count_of_an_older_node_is_unknown() {
-        let released = r#"{"since":"1970-01-01T00:00:00Z","integrations":{},"is_partial":false}"#;
-        assert_eq!(serde_json::from_str::<Tally>(released).unwrap().of("a").unwrap().filtered, None);
-    }
 
     #[test]
     fn integration_without_room_is_unknown_and_the_others_still_count() {

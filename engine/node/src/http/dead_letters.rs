@@ -61,7 +61,7 @@ pub(super) async fn dead_letters(
         let limit = format!("{WHOLE_MAX} dead letters or {}", input::bytes(WHOLE_BYTES_MAX as u64));
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "needs_pages")
             .detail(format!("the whole list is above the limit of {limit}"))
-            .hint("ask for pages with `limit` and `after`, as a newer `crewlet seats dead-letters` does"));
+            .hint("ask for pages with `limit` and `after`, as `crewlet seats dead-letters` does"));
     }
     let dead_letters: Vec<DeadLetter> = page.letters.into_iter().map(|row| row.record).collect();
     let last = dead_letters.last().filter(|_| page.has_more);

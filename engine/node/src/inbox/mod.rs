@@ -34,7 +34,7 @@ use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
 use engine::backoff::Backoff;
 use engine::election;
-use engine::env::{Env, Instant};
+use engine::env::Env;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -83,8 +83,6 @@ struct Shared {
     /// `None` for a caller of [`Inboxes::new`], which names no event log.
     skips: Option<Skips>,
     clock: valve::Clock,
-    /// The last answer of [`Held::may_overtake`], and its time.
-    has_no_older_node: tokio::sync::Mutex<Option<(Instant, bool)>>,
 }
 
 impl Inboxes {
@@ -104,23 +102,11 @@ impl Inboxes {
         skips: Option<Skips>,
     ) -> Inboxes {
         let places = Places::new(max_concurrent);
-        let (seats, first_look, listeners, has_no_older_node) = Default::default();
+        let (seats, first_look, listeners) = Default::default();
         let wall = env.clone();
         let fleet = plane.clone();
         let clock = Box::new(move || fleet.time(&wall));
-        Inboxes(Arc::new(Shared {
-            env,
-            plane,
-            runtime,
-            waits,
-            places,
-            seats,
-            first_look,
-            listeners,
-            skips,
-            clock,
-            has_no_older_node,
-        }))
+        Inboxes(Arc::new(Shared { env, plane, runtime, waits, places, seats, first_look, listeners, skips, clock }))
     }
 
     /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.

@@ -19,7 +19,7 @@ use super::agent::Agent;
 use super::announced::{self, BYTES_MAX, Beside, DELIVERIES_MAX};
 use super::finish::Removals;
 use super::lane::{LaneRun, Report, Retries, Start};
-use super::rest::{Companies, Next, ended};
+use super::rest::{Companies, ended};
 use super::wake::Wake;
 use super::{Held, Shared};
 use crate::plane::on;
@@ -97,14 +97,9 @@ impl<'a> Worker<'a> {
             self.take_reports();
             self.companies.mark_unchanged();
             let next = match Box::pin(self.start(place, self.room(agent))).await {
-                Ok(Some(starts)) => {
+                Ok(starts) => {
                     held.shared.waits.clear_if(held.seat.handle(), |reason| has_failed && reason == Reason::Store);
                     return Some(starts);
-                }
-                Ok(None) => {
-                    Box::pin(unless(held.changed.notified(), held.rest(&Next::Retry, &mut retry, &mut self.companies)))
-                        .await;
-                    continue;
                 }
                 Err(stop) => {
                     has_failed = true;
@@ -181,8 +176,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Step 1: reads the oldest deliveries of the lanes that neither run nor wait. `None` if those may not overtake.
-    async fn start(&mut self, place: Place<'a>, room: usize) -> Result<Option<Vec<Start<'a>>>, Stop> {
+    /// Step 1: reads the oldest deliveries of the lanes that neither run nor wait.
+    async fn start(&mut self, place: Place<'a>, room: usize) -> Result<Vec<Start<'a>>, Stop> {
         let held = self.held;
         let Shared { env, plane, waits, places, .. } = held.shared;
         let journal = Journal::new(env, plane, waits, held.seat, &held.head);
@@ -195,11 +190,6 @@ impl<'a> Worker<'a> {
         let ready = lanes::split(front.letters, |letter| &letter.conversation);
         if ready.is_empty() && held.lanes.lock().busy() == 0 {
             waits.clear(held.seat.handle());
-        }
-        let unknown = |error: engine::Error| Stop::Waits(Reason::Store, error.to_string());
-        let overtakes = !skipped.is_empty() && ready.first().is_some_and(|(lane, _)| !self.retries.contains_key(lane));
-        if overtakes && !held.may_overtake().await.map_err(unknown)? {
-            return Ok(None);
         }
         let more = std::iter::from_fn(|| places.try_take());
         let places = Vec::from_iter([place].into_iter().chain(more).take(room.min(ready.len())));
@@ -215,7 +205,7 @@ impl<'a> Worker<'a> {
             let run = LaneRun { held, journal: journal.sibling(), beside: beside.clone(), is_last, report };
             starts.push(Start { run, letters, place, companies: self.companies.clone(), dropped });
         }
-        Ok(Some(starts))
+        Ok(starts)
     }
 
     async fn read(&mut self, skipped: &BTreeSet<Lane>, losses: u64) -> Result<(Front, Beside), Error> {

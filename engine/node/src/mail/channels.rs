@@ -38,7 +38,7 @@ pub(crate) fn together<'a>(oldest: impl Iterator<Item = &'a Delivery>) -> usize 
 
 /// Refuses a sender's id that an ask or an answer may need. That message would count as a repetition, and be lost.
 ///
-/// Release 0.1.0 accepts every id. So this refuses only those of a stored chain, whose id is a random number.
+/// A sender may choose any id. So this refuses only those of a stored chain, whose id is a random number.
 pub(crate) async fn check_id(plane: &Plane, id: &str) -> Result<(), Error> {
     let Some(message) = MessageId::parse(id) else { return Ok(()) };
     match Box::pin(async { on!(plane, store => store.channels().chains().get(&message.chain).await) }).await? {

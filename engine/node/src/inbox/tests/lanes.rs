@@ -106,20 +106,6 @@ async fn outage_is_retried_by_no_more_conversations_than_run_at_once() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_conversation_overtakes_another_while_an_older_node_is_live() {
-    let fleet = Fleet::new().await;
-    let (.., old) = fleet.join_apart(&fleet.env, "old").await;
-    let presence = testing::announce(&old, json!({"company_version": 3})).await;
-    fleet.send_in("a", "poison").await;
-    fleet.send_in("b", "b1").await;
-    let _working = fleet.work(&Seat::new("ada", 1, []), fails_with_poison);
-    let has_overtaken = || fleet.turns.lock().concat().contains(&"b1".to_owned());
-    assert!(fleet.turns_after(30).await > 2 && !has_overtaken());
-    drop(presence);
-    assert!(fleet.turns_after(120).await < FAILURES_MAX && has_overtaken());
-}
-
-#[tokio::test(start_paused = true)]
 async fn retry_costs_the_same_at_any_length_of_its_lane() {
     let mut costs = Vec::new();
     for length in [100, 1000] {

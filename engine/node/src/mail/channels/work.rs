@@ -46,7 +46,7 @@ pub(super) async fn answered(plane: &Plane, name: Name<'_>, answer: &Delivery) -
     change(plane, name, read(plane, name).await?, &|work| work.hear(std::slice::from_ref(answer))).await
 }
 
-/// Deletes work whose answer never got a turn here: it ended as a dead letter, or on an older node.
+/// Deletes work whose answer never got a turn here, such as one that ended as a dead letter.
 pub(super) async fn forget(plane: &Plane, name: Name<'_>) -> Result<(), Error> {
     let left = on!(plane, store => store.conversations().open_work().get(name).await);
     // A record under a lost key cannot be read, and leaves too.

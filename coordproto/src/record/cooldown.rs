@@ -7,10 +7,10 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::fmt::rfc2822;
 use jiff::tz::Offset;
-use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -98,39 +98,6 @@ impl fmt::Display for Credential {
     }
 }
 
-/// When a cooldown ends that began at `now`. It follows the response's `Retry-After` (RFC 9110, section 10.2.3), at least
-/// [`FLOOR`] and at most [`CAP`]. A missing or unreadable header gives the floor.
-pub fn retry_after(header: Option<&str>, now: Timestamp) -> Timestamp {
-    let asked = header.map(str::trim).and_then(|header| {
-        let wait = seconds(header).or_else(|| date(header).map(|until| now.duration_until(until)))?;
-        Some(Duration::try_from(wait).unwrap_or(Duration::ZERO))
-    });
-    let wait = asked.unwrap_or(FLOOR).clamp(FLOOR, CAP);
-    let wait = SignedDuration::try_from(wait).expect("a day fits");
-    now.saturating_add(wait).unwrap_or(Timestamp::MAX)
-}
-
-/// Decimal seconds, with an optional sign or fraction. Vendors send both.
-fn seconds(header: &str) -> Option<SignedDuration> {
-    let (negative, digits) = match header.as_bytes() {
-        [b'-', ..] => (true, &header[1..]),
-        [b'+', ..] => (false, &header[1..]),
-        _ => (false, header),
-    };
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    let digits_only = |part: &str| part.bytes().all(|byte| byte.is_ascii_digit());
-    if !digits_only(whole) || !digits_only(fraction) || whole.len() + fraction.len() == 0 {
-        return None;
-    }
-    if negative {
-        return Some(SignedDuration::ZERO);
-    }
-    // Digits that overflow are a wait that is capped anyway.
-    let whole = if whole.is_empty() { 0 } else { whole.parse().unwrap_or(i64::MAX) };
-    let up = i64::from(fraction.bytes().any(|digit| digit != b'0'));
-    Some(SignedDuration::from_secs(whole.saturating_add(up)))
-}
-
 /// An HTTP date in any of the three forms that a recipient must accept (RFC 9110, section 5.6.7).
 pub(crate) fn date(header: &str) -> Option<Timestamp> {
     if let Ok(at) = rfc2822::DateTimeParser::new().parse_timestamp(header) {
@@ -190,57 +157,5 @@ mod tests {
         {
             assert_eq!(Credential::from_key(&Key::parse(raw).unwrap()), None, "{raw}");
         }
-    }
-
-    #[test]
-    fn a_vendors_word_is_kept_between_a_minute_and_a_day() {
-        let (floor, cap) = ("2026-01-02T03:05:05Z", "2026-01-03T03:04:05Z");
-        for (header, want) in [
-            ("0.7", floor),
-            ("0", floor),
-            ("-5", floor),
-            ("-5.5", floor),
-            ("59", floor),
-            ("60", floor),
-            ("60.0", floor),
-            ("60.001", "2026-01-02T03:05:06Z"),
-            ("61", "2026-01-02T03:05:06Z"),
-            (" 120 ", "2026-01-02T03:06:05Z"),
-            ("+120", "2026-01-02T03:06:05Z"),
-            ("22688", "2026-01-02T09:22:13Z"),
-            ("86400", cap),
-            ("86401", cap),
-            ("999999999", cap),
-            ("99999999999999999999999999", cap),
-            ("99999999999999999999999999.9", cap),
-            // Dates: the three forms, before and after.
-            ("Fri, 02 Jan 2026 03:34:05 GMT", "2026-01-02T03:34:05Z"),
-            ("Friday, 02-Jan-26 03:34:05 GMT", "2026-01-02T03:34:05Z"),
-            ("Fri Jan  2 03:34:05 2026", "2026-01-02T03:34:05Z"),
-            ("Fri, 02 Jan 2026 03:04:06 GMT", floor),
-            ("Thu, 01 Jan 2026 03:04:05 GMT", floor),
-            ("Sun, 06 Nov 1994 08:49:37 GMT", floor),
-            ("Sun, 04 Jan 2026 03:04:05 GMT", cap),
-            ("Thu, 30 Dec 9999 12:00:00 GMT", cap),
-            // No words at all.
-            ("", floor),
-            ("abc", floor),
-            (".", floor),
-            ("-", floor),
-            ("1e9", floor),
-            ("inf", floor),
-            ("nan", floor),
-            ("120s", floor),
-            ("1,000", floor),
-            ("12 34", floor),
-            ("é", floor),
-            ("١٢٠", floor),
-            ("Fri, 32 Jan 2026 03:34:05 GMT", floor),
-            ("2026-01-02T03:34:05Z", floor),
-        ] {
-            assert_eq!(retry_after(Some(header), at(NOW)), at(want), "{header:?}");
-        }
-        assert_eq!(retry_after(None, at(NOW)), at(floor));
-        assert_eq!(retry_after(Some("120"), Timestamp::MAX), Timestamp::MAX);
     }
 }

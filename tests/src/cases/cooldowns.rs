@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Landing};
-use coordproto::record::cooldown::{CAP, Credential, retry_after};
+use coordproto::record::cooldown::{CAP, Credential};
 use coordproto::slot::COOLDOWNS;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::cooldowns::{Cooldowns, Cooling};
@@ -57,8 +57,8 @@ pub async fn the_later_instant_stays<S: Store>(t: Fixture<S>) {
     t.lists([cooling(&fast, 3600)], || async { peer.active(at(3599)).await.unwrap() }).await;
     // The cooldown is over, so the credential may be tried again.
     t.lists([], || async { peer.active(at(3600)).await.unwrap() }).await;
-    // A vendor's longer delay is cut to the longest that the bucket keeps.
-    let asked = retry_after(Some("999999999"), at(0));
+    // The bucket keeps the longest cooldown.
+    let asked = at(0) + CAP;
     assert_eq!(c.report(&fast, asked).await.unwrap(), asked);
     let day = SignedDuration::try_from(CAP).unwrap().as_secs();
     t.lists([cooling(&fast, day)], || async { peer.active(at(day - 1)).await.unwrap() }).await;

@@ -168,3 +168,32 @@ fn wait_comes_from_the_most_exact_place() {
         assert_eq!(failure.wait, milliseconds.map(Duration::from_millis), "{headers:?}");
     }
 }
+
+#[test]
+fn retry_after_is_seconds_or_a_date_and_at_most_a_day() {
+    let now = "2026-01-02T03:04:05Z".parse().unwrap();
+    let wait = |text: &str| {
+        let header = |name: &str| (name == "retry-after").then_some(text);
+        crate::chat::read(429, header, b"", 400, now).unwrap_err().wait.map(|wait| wait.as_millis())
+    };
+    let day = 86_400_000;
+    for (header, milliseconds) in [
+        ("0", 0),
+        ("0.5", 500),
+        ("120", 120_000),
+        ("+120", 120_000),
+        ("86401", day),
+        ("99999999999999999999999999.9", day),
+        ("Fri, 02 Jan 2026 03:34:05 GMT", 1_800_000),
+        ("Friday, 02-Jan-26 03:34:05 GMT", 1_800_000),
+        ("Fri Jan  2 03:34:05 2026", 1_800_000),
+        ("Sun, 06 Nov 1994 08:49:37 GMT", 0),
+        ("Thu, 30 Dec 9999 12:00:00 GMT", day),
+    ] {
+        assert_eq!(wait(header), Some(milliseconds), "{header:?}");
+    }
+    for header in ["", "abc", ".", "-", "inf", "nan", "120s", "1,000", "12 34", "١٢٠", "Fri, 32 Jan 2026 03:34:05 GMT"]
+    {
+        assert_eq!(wait(header), None, "{header:?}");
+    }
+}

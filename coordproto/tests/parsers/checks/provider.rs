@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use coordproto::chat::{self, Answer, Finish, Owner};
 use coordproto::input::json_text;
-use coordproto::record::cooldown::{self, CAP, FLOOR};
+use coordproto::record::cooldown::CAP;
 use coordproto::record::journal::{Entry, Round};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -18,8 +18,6 @@ pub(crate) fn check(bytes: &[u8]) {
     let (status, wait) = (text().parse().unwrap_or(200), text());
     let body = parts.next().unwrap_or_default();
     let now = Timestamp::from_second(1_700_000_000).unwrap();
-    let benched = now.duration_until(cooldown::retry_after(Some(&wait), now));
-    assert!((FLOOR..=CAP).contains(&benched.try_into().unwrap()));
 
     let header = |name: &str| if name == "retry-after" { Some(&*wait) } else { wait.strip_prefix('m') };
     let tree: Value = serde_json::from_str(&json_text(body)).unwrap_or_default();

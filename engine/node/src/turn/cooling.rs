@@ -84,7 +84,7 @@ impl Cooling {
 
 #[cfg(test)]
 mod tests {
-    use coordproto::record::cooldown::retry_after;
+    use coordproto::record::cooldown::FLOOR;
     use engine::store::faulty::Fault;
     use engine::tasks;
 
@@ -101,14 +101,14 @@ mod tests {
         env.sleep(Duration::from_secs(1)).await;
 
         let credential = Credential::new("main", b"key").unwrap();
-        let until = retry_after(Some("3600"), env.wall());
+        let until = env.wall() + Duration::from_secs(3600);
         one.report(&credential, until, "refused").await;
         assert!(one.has(&credential) && !two.has(&credential));
         env.sleep(PULL_EVERY).await;
         assert!(two.has(&credential));
 
         // An earlier end, and a store that does not answer, change nothing.
-        assert!(!two.extend(&credential, retry_after(None, env.wall())));
+        assert!(!two.extend(&credential, env.wall() + FLOOR));
         store.choose(|_| Fault::DropRequest);
         env.sleep(PULL_EVERY).await;
         assert!(two.has(&credential));

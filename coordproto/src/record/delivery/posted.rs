@@ -39,6 +39,9 @@ pub struct Posted {
     /// Whether its `Content-Type` names a URL-encoded form.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_form: bool,
+    /// The name of the body's charset. A body that is valid UTF-8, and is meant as that, has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub charset: Option<String>,
 }
 
 impl From<Hook> for Posted {
@@ -52,6 +55,7 @@ impl From<Hook> for Posted {
             token_proof: None,
             body_base64: None,
             is_form: false,
+            charset: None,
         }
     }
 }

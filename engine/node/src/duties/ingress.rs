@@ -230,7 +230,7 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>,
     };
     let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
     let seat = recipient(applied, &row.record, &body)?;
-    let text = body.readable(row.record.is_form).into_owned();
+    let text = body.text(&row.record).map_err(|bad| bad.to_string())?.into_owned();
     let thread = thread::of(&applied.company, &row.record, &text);
     let is_thread_reply = thread.as_ref().is_some_and(|event| event.is_new_reply);
     let filtered = filter::why_filtered(&applied.company, &row.record, &text, is_thread_reply);

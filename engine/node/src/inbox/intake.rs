@@ -150,7 +150,7 @@ pub(crate) async fn webhook(
             };
         }
         // Its text can be larger than its record, and an accepted webhook must fit into the seat's inbox.
-        let text_bytes = serde_json::to_vec(&body.readable(posted.is_form)).expect("a text has a JSON form").len();
+        let text_bytes = serde_json::to_vec(&body.text(&posted)?).expect("a text has a JSON form").len();
         let posted = posted.named(env.random());
         stored(on!(plane, store => store.inbox().offer_webhook(&posted, text_bytes + DELIVERY_BYTES).await))?;
         announce(plane, HOOKS, None).await;

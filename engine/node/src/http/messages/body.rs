@@ -123,8 +123,8 @@ mod tests {
     fn form_with_a_text_and_a_key_is_a_message() {
         for (body, text) in [
             ("text=M%C3%BCller+%26+Co&conversation=t1", "Müller & Co"),
-            ("conversation=t1&id=m1&text=Is 1+1 = 2?", "Is 1+1 = 2?"),
-            ("text=+1555&conversation=t1", "+1555"),
+            ("conversation=t1&id=m1&text=Is 1%2B1 = 2?", "Is 1+1 = 2?"),
+            ("text=%2B1555&conversation=t1", "+1555"),
         ] {
             assert_eq!(sent(FORM, body), (text.to_owned(), Some("t1".to_owned()), false));
         }

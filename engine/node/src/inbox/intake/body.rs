@@ -1,13 +1,16 @@
-//! The text of a webhook's body, which may be compressed with gzip, and UTF-8, UTF-16 with a BOM, or Latin-1.
+//! The text of a webhook's body, which may be compressed with gzip.
 //!
-//! The bytes alone decide how they are read, so the node that verifies needs no header. Uses `miniz_oxide`. Tests: in this file.
+//! The webhook's record keeps the charset, because the node that verifies has no headers. Uses `flate2` and `encoding_rs`.
+//! Tests: in this file, and `inbox/tests/webhooks.rs`.
 
 use std::borrow::Cow;
+use std::io::Read;
 
-use coordproto::input;
-use miniz_oxide::inflate::TINFLStatus;
-use miniz_oxide::inflate::core::inflate_flags::TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF;
-use miniz_oxide::inflate::core::{DecompressorOxide, decompress};
+use coordproto::record::delivery::Posted;
+use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
+use flate2::bufread::MultiGzDecoder;
+
+use super::form;
 
 /// The largest body, also after it is inflated. Its record has to fit into the fleet's store.
 pub(crate) const BYTES_MAX: usize = 512 << 10;
@@ -18,13 +21,13 @@ const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// Why a body has no text.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadBody {
-    #[error("the body begins as gzip, but is not one whole gzip member")]
+    #[error("the body begins as gzip, but is cut off or damaged")]
     Damaged,
     #[error("the body is above the limit of {} KiB after it is inflated", BYTES_MAX >> 10)]
     TooLarge,
     #[error("the body has the Content-Encoding {0:?}; send it plain or with gzip")]
     Encoding(String),
-    #[error("the body is not UTF-8, and its Content-Type names the charset {0:?}; send UTF-8 or ISO-8859-1")]
+    #[error("the body's Content-Type names the unknown charset {0:?}; send UTF-8")]
     Charset(String),
 }
 
@@ -52,87 +55,87 @@ impl<'a> Body<'a> {
         self.inflated.as_deref().unwrap_or(self.sent)
     }
 
-    /// The text, without a BOM. What is not Unicode is read as Latin-1.
-    pub(crate) fn text(&self) -> Cow<'_, str> {
-        self.unicode().unwrap_or_else(|| self.plain().iter().copied().map(char::from).collect())
-    }
-
-    /// The text that a seat reads.
-    pub(crate) fn readable(&self, is_form: bool) -> Cow<'_, str> {
-        let text = self.text();
-        is_form.then(|| super::form::decoded(&text)).flatten().map_or(text, Cow::Owned)
-    }
-
-    fn unicode(&self) -> Option<Cow<'_, str>> {
-        match (std::str::from_utf8(self.plain()), self.plain()) {
-            (Ok(text), _) => Some(Cow::Borrowed(text.strip_prefix('\u{feff}').unwrap_or(text))),
-            (Err(_), marked @ ([0xff, 0xfe, ..] | [0xfe, 0xff, ..])) => input::text(marked).ok(),
-            (Err(_), _) => None,
-        }
-    }
-
-    /// Refuses bytes that are not Unicode, if these headers say that they are not Latin-1 either.
-    pub(crate) fn check(&self, content_encoding: &str, content_type: &str) -> Result<(), BadBody> {
-        if self.unicode().is_some() {
-            return Ok(());
-        }
-        let encoding = content_encoding.to_ascii_lowercase();
-        if !["", "identity", "gzip", "x-gzip"].contains(&&*encoding) {
-            return Err(BadBody::Encoding(encoding));
-        }
+    /// The `charset` of this body's record: the one that `Content-Type` names, or else UTF-8.
+    pub(super) fn charset(&self, content_type: &str) -> Result<Option<String>, BadBody> {
         let content_type = content_type.to_ascii_lowercase();
-        let charset = content_type.split(';').find_map(|part| part.trim().strip_prefix("charset="));
-        match charset.map(|name| name.trim_matches('"')) {
-            None | Some("iso-8859-1" | "iso8859-1" | "iso_8859-1" | "latin1" | "latin-1") => Ok(()),
-            Some(other) => Err(BadBody::Charset(other.to_owned())),
-        }
+        let label = content_type.split(';').find_map(|part| part.trim().strip_prefix("charset="));
+        let encoding = encoding_of(label.map_or("utf-8", |label| label.trim_matches('"')))?;
+        let is_plain = encoding == UTF_8 && self.is_utf8();
+        Ok((!is_plain).then(|| encoding.name().to_owned()))
+    }
+
+    fn is_utf8(&self) -> bool {
+        std::str::from_utf8(self.plain()).is_ok()
+    }
+
+    /// The text that a seat reads. A byte order mark overrides the charset, and U+FFFD replaces each malformed sequence.
+    pub(crate) fn text(&self, posted: &Posted) -> Result<Cow<'_, str>, BadBody> {
+        let encoding = match &posted.charset {
+            Some(name) => encoding_of(name)?,
+            None if self.is_utf8() => UTF_8,
+            // Only releases up to 0.5.0 stored other bytes without a charset, and they accepted them as Latin-1.
+            None => WINDOWS_1252,
+        };
+        let (text, ..) = encoding.decode(self.plain());
+        let decoded = if posted.is_form { form::decoded(&text) } else { None };
+        Ok(match decoded {
+            // A form's escapes are read as UTF-8, which would lose those of another charset.
+            Some(decoded) if encoding == UTF_8 || !decoded.contains(char::REPLACEMENT_CHARACTER) => decoded.into(),
+            Some(_) | None => text,
+        })
     }
 }
 
-/// Inflates one member of RFC 1952. The signature protects the content, so the checksum is not read.
+/// Refuses another compression than gzip. Some senders name their charset in this header.
+pub(super) fn check_content_encoding(header: &str) -> Result<(), BadBody> {
+    match &*header.to_ascii_lowercase() {
+        "" | "identity" | "gzip" | "x-gzip" | "utf-8" | "utf8" => Ok(()),
+        other => Err(BadBody::Encoding(other.to_owned())),
+    }
+}
+
+fn encoding_of(label: &str) -> Result<&'static Encoding, BadBody> {
+    Encoding::for_label_no_replacement(label.as_bytes()).ok_or_else(|| BadBody::Charset(label.to_owned()))
+}
+
 fn inflate(gzip: &[u8]) -> Result<Vec<u8>, BadBody> {
-    let data = after_header(gzip).ok_or(BadBody::Damaged)?;
-    let mut plain = vec![0; BYTES_MAX + 1];
-    let mut state = Box::<DecompressorOxide>::default();
-    let (status, read, written) = decompress(&mut state, data, &mut plain, 0, TINFL_FLAG_USING_NON_WRAPPING_OUTPUT_BUF);
-    if written > BYTES_MAX {
+    let mut plain = Vec::new();
+    MultiGzDecoder::new(gzip).take(BYTES_MAX as u64 + 1).read_to_end(&mut plain).map_err(|_| BadBody::Damaged)?;
+    if plain.len() > BYTES_MAX {
         return Err(BadBody::TooLarge);
     }
-    // A checksum and the length end the member.
-    if status != TINFLStatus::Done || data.get(read + 4..) != Some(&(written as u32).to_le_bytes()[..]) {
-        return Err(BadBody::Damaged);
-    }
-    plain.truncate(written);
     Ok(plain)
 }
 
-fn after_header(gzip: &[u8]) -> Option<&[u8]> {
-    const DEFLATE: u8 = 8;
-    let (&[_, _, DEFLATE, flags, ..], mut rest) = gzip.split_first_chunk::<10>()? else { return None };
-    let [checksum, extra, name, comment] = [2, 4, 8, 16].map(|flag| flags & flag != 0);
-    if extra {
-        let (length, field) = rest.split_first_chunk::<2>()?;
-        rest = field.get(usize::from(u16::from_le_bytes(*length))..)?;
-    }
-    for _ in 0..u8::from(name) + u8::from(comment) {
-        rest = &rest[rest.iter().position(|byte| *byte == 0)? + 1..];
-    }
-    rest.get(if checksum { 2 } else { 0 }..)
-}
-
-/// A gzip member without a checksum.
 #[cfg(test)]
 pub(crate) fn gzip(plain: &[u8]) -> Vec<u8> {
-    let data = miniz_oxide::deflate::compress_to_vec(plain, 1);
-    [&GZIP[..], &[8, 0, 0, 0, 0, 0, 0, 3], &data, &[0; 4], &(plain.len() as u32).to_le_bytes()].concat()
+    let mut gzip = Vec::new();
+    flate2::bufread::GzEncoder::new(plain, flate2::Compression::fast()).read_to_end(&mut gzip).unwrap();
+    gzip
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const FORM: &str = "application/x-www-form-urlencoded";
+
+    /// The text of a body, as the node that verifies reads it from the stored record.
+    fn text_as(content_type: &str, sent: &[u8]) -> Result<String, BadBody> {
+        let body = Body::read(sent)?;
+        let mut record = stored(body.charset(content_type)?);
+        record.is_form = content_type.starts_with(FORM);
+        Ok(body.text(&record)?.into_owned())
+    }
+
     fn text(sent: &[u8]) -> Result<String, BadBody> {
-        Body::read(sent).map(|body| body.text().into_owned())
+        text_as("", sent)
+    }
+
+    fn stored(charset: Option<String>) -> Posted {
+        let at = jiff::Timestamp::UNIX_EPOCH;
+        let record = serde_json::json!({"integration": "shop", "id": "h", "body": "", "at": at, "charset": charset});
+        serde_json::from_value(record).unwrap()
     }
 
     #[test]
@@ -143,10 +146,8 @@ mod tests {
         for length in 2..whole.len() {
             assert_eq!(text(&whole[..length]), Err(BadBody::Damaged), "{length}");
         }
-        assert_eq!(text(&whole.repeat(2)), Err(BadBody::Damaged));
-        let every_field =
-            [&[0x1f, 0x8b, 8, 30, 0, 0, 0, 0, 0, 3][..], b"\x02\0x\0name\0comment\0cc", &gzip(b"a")[10..]];
-        assert_eq!(text(&every_field.concat()).as_deref(), Ok("a"));
+        assert_eq!(text(&whole.repeat(2)).as_deref(), Ok(r#"{"n":1}{"n":1}"#));
+        assert_eq!(text(&[&whole[..], b"text after the gzip data"].concat()), Err(BadBody::Damaged));
     }
 
     /// JSON as PowerShell and .NET send it: with a BOM, and as UTF-16.
@@ -155,10 +156,10 @@ mod tests {
         let marked = "\u{feff}{\"n\":\"Müller\"}";
         let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
         for sent in [marked.as_bytes(), &utf16] {
-            let body = Body::read(sent).unwrap();
-            assert_eq!(body.text(), r#"{"n":"Müller"}"#);
-            assert_eq!(body.signed().collect::<Vec<_>>(), [sent]);
-            assert_eq!(body.check("", "Application/JSON; charset=UTF-16"), Ok(()));
+            for content_type in ["", "Application/JSON; charset=UTF-16"] {
+                assert_eq!(text_as(content_type, sent).as_deref(), Ok(r#"{"n":"Müller"}"#));
+            }
+            assert_eq!(Body::read(sent).unwrap().signed().collect::<Vec<_>>(), [sent]);
         }
     }
 
@@ -171,13 +172,36 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_latin1_unless_a_header_says_otherwise() {
-        let latin1 = Body::read(b"M\xfcller").unwrap();
-        assert_eq!(latin1.text(), "Müller");
-        assert_eq!(latin1.check("", "application/json"), Ok(()));
-        assert_eq!(latin1.check("identity", "text/plain; Charset=\"ISO-8859-1\""), Ok(()));
-        assert_eq!(latin1.check("br", ""), Err(BadBody::Encoding("br".into())));
-        assert_eq!(latin1.check("", "text/plain;charset=Shift_JIS"), Err(BadBody::Charset("shift_jis".into())));
-        assert_eq!(Body::read("Müller".as_bytes()).unwrap().check("UTF-8", "text/plain; charset=utf8"), Ok(()));
+    fn body_is_read_in_the_named_charset_or_else_as_utf8() {
+        for (content_type, sent, read) in [
+            ("text/plain; Charset=\"ISO-8859-1\"", &b"M\xfcller"[..], "Müller"),
+            ("text/plain;charset=Shift_JIS", b"\x93\xfa\x96\x7b", "日本"),
+            ("text/plain; charset=utf-16le", b"h\0i\0", "hi"),
+            ("text/plain; charset=utf8", "Müller".as_bytes(), "Müller"),
+            ("application/json", b"M\xfcller", "M\u{fffd}ller"),
+        ] {
+            assert_eq!(text_as(content_type, sent).as_deref(), Ok(read), "{content_type}");
+        }
+        assert_eq!(text_as("text/plain; charset=klingon", b"a"), Err(BadBody::Charset("klingon".into())));
+    }
+
+    #[test]
+    fn form_with_escapes_of_another_charset_stays_as_sent() {
+        let latin1 = format!("{FORM}; charset=ISO-8859-1");
+        assert_eq!(text_as(&latin1, b"name=Ada+King").as_deref(), Ok("name=Ada King"));
+        assert_eq!(text_as(&latin1, b"name=M%FCller").as_deref(), Ok("name=M%FCller"));
+    }
+
+    #[test]
+    fn stored_body_without_a_charset_is_utf8_or_latin1() {
+        for sent in ["Müller".as_bytes(), b"M\xfcller", b"\xff\xfeM\0\xfc\0l\0l\0e\0r\0"] {
+            assert_eq!(Body::read(sent).unwrap().text(&stored(None)).as_deref(), Ok("Müller"));
+        }
+    }
+
+    #[test]
+    fn other_compression_is_refused_by_name() {
+        assert_eq!(check_content_encoding("BR"), Err(BadBody::Encoding("br".into())));
+        assert_eq!(["", "identity", "GZIP", "UTF-8"].map(check_content_encoding), [Ok(()), Ok(()), Ok(()), Ok(())]);
     }
 }

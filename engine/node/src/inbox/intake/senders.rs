@@ -11,7 +11,7 @@ use hyper::HeaderMap;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 
-use super::body::Body;
+use super::body::{Body, check_content_encoding};
 use super::{Refusal, proof};
 use crate::inbox::signature::{self, hex};
 
@@ -45,11 +45,12 @@ pub(super) fn read(
 ) -> Result<Read, Refusal> {
     let headers = Headers(headers);
     let content_type = headers.text("content-type").unwrap_or("");
-    body.check(headers.text("content-encoding").unwrap_or(""), content_type)?;
+    check_content_encoding(headers.text("content-encoding").unwrap_or(""))?;
     let mut posted = record(integration, body, at);
+    posted.charset = body.charset(content_type)?;
     posted.is_form = content_type.to_ascii_lowercase().starts_with("application/x-www-form-urlencoded");
     // A body that is not JSON names no id and no event.
-    let text = body.readable(posted.is_form);
+    let text = body.text(&posted)?;
     let json = || Members::of(&text);
     let id_in = |id: Option<String>| id.filter(|id| is_word(id.as_bytes()));
     let mut challenge = None;

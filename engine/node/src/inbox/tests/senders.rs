@@ -13,17 +13,11 @@ async fn form_is_verified_as_sent_and_decoded_and_another_body_stays() {
         ("command=%2Fask&text=how+many", Some("command=/ask\ntext=how many")),
         (r#"{"sum":"1+1=2"}"#, None),
         ("1+1", None),
-        ("phone=+1555", None),
-        ("mail=ada+shop@example.com", Some("mail=ada shop@example.com\nAs sent: mail=ada+shop@example.com")),
-        ("at=2026-01-01T10:00+01:00", Some("at=2026-01-01T10:00 01:00\nAs sent: at=2026-01-01T10:00+01:00")),
-        ("language=C++", Some("language=C  \nAs sent: language=C++")),
-        ("sum=1+1", Some("sum=1 1\nAs sent: sum=1+1")),
-        ("phone=+1555&name=M%C3%BCller+Ltd", Some("phone=+1555\nname=Müller Ltd")),
+        ("phone=%2B1555&name=M%C3%BCller+Ltd", Some("phone=+1555\nname=Müller Ltd")),
         ("phone=%2B1+555&text=rooms+1+2", Some("phone=+1 555\ntext=rooms 1 2")),
         ("text=+5+apples", Some("text= 5 apples")),
         ("text=order+42", Some("text=order 42")),
-        ("ab+cdw==", None),
-        ("name=M%FCller", None),
+        ("text=M%C3%BCller+%F0%9F", Some("text=Müller \u{fffd}")),
     ];
     for (sent, _) in cases {
         door.signed("a", &[FORM], sent.as_bytes()).await;

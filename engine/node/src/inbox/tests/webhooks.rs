@@ -7,6 +7,8 @@ use super::*;
 use crate::inbox::intake::body::{BYTES_MAX, gzip};
 use crate::inbox::intake::{Received, Refusal, Request};
 
+const LATIN1: (&str, &str) = ("content-type", "application/json; charset=ISO-8859-1");
+
 /// A node whose integrations all have the secret `s` and the seat `ada`.
 pub(super) struct Door {
     pub(super) fleet: Fleet,
@@ -201,7 +203,7 @@ async fn same_body_verified_after_a_much_later_one_still_runs() {
 #[tokio::test(start_paused = true)]
 async fn latin1_and_gzip_bodies_reach_the_seat_as_text() {
     let door = Door::new().await;
-    door.signed("a", &[("content-type", "application/json")], b"{\"n\":\"M\xfcller\"}").await;
+    door.signed("a", &[LATIN1], b"{\"n\":\"M\xfcller\"}").await;
     door.signed("a", &[("content-encoding", "gzip")], &gzip(b"signed as sent")).await;
     for (signed, sent) in [("signed before", "signed before"), ("signed before", "forged")] {
         let headers = [("content-encoding", "gzip"), ("x-signature", &digest(signed.as_bytes()))];
@@ -211,11 +213,29 @@ async fn latin1_and_gzip_bodies_reach_the_seat_as_text() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn utf8_body_with_a_cut_emoji_loses_only_that_character() {
+    let door = Door::new().await;
+    let body =
+        ["{\"text\":\"Grüße 🎉 ".as_bytes(), &"😀".as_bytes()[..2], "\",\"name\":\"Müller\"}".as_bytes()].concat();
+    door.signed("a", &[("content-type", "application/json")], &body).await;
+    door.signed("b", &[("content-type", "application/json; charset=utf-8")], &body).await;
+    assert_eq!(door.handled().await, ["{\"text\":\"Grüße 🎉 \u{fffd}\",\"name\":\"Müller\"}"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn named_charset_reaches_the_node_that_verifies() {
+    let door = Door::new().await;
+    door.signed("a", &[("content-type", "text/plain; charset=Shift_JIS")], b"\x93\xfa\x96\x7b").await;
+    door.signed("a", &[("content-type", "text/plain; charset=windows-1251")], &gzip(b"\xc4\xe0")).await;
+    assert_eq!(door.handled().await, ["日本", "Да"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn body_whose_text_would_not_fit_an_inbox_is_refused_at_intake() {
     let (door, body) = (Door::new().await, vec![0xfc; BYTES_MAX]);
-    let refused = door.post("a", &[("x-signature", &digest(&body))], &body).await;
+    let refused = door.post("a", &[LATIN1, ("x-signature", &digest(&body))], &body).await;
     assert!(matches!(refused, Err(Refusal::Store(Error::BadArgument(bad))) if bad.what == "value"));
-    door.signed("a", &[], &body[..400 << 10]).await;
+    door.signed("a", &[LATIN1], &body[..400 << 10]).await;
     assert_eq!(door.handled().await[0].len(), 800 << 10);
 }
 

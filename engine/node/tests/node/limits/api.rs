@@ -40,8 +40,9 @@ impl Rig {
 }
 
 fn gzip(bytes: usize) -> Vec<u8> {
-    let data = miniz_oxide::deflate::compress_to_vec(&vec![b' '; bytes], 1);
-    [&[0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 3][..], &data, &[0; 4], &u32::try_from(bytes).unwrap().to_le_bytes()].concat()
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    std::io::Write::write_all(&mut encoder, &vec![b' '; bytes]).unwrap();
+    encoder.finish().unwrap()
 }
 
 #[tokio::test]

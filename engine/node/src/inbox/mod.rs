@@ -29,9 +29,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::record::delivery::Delivery;
-use coordproto::record::outcome::{End, Outcome};
-use coordproto::wait::Reason;
 use engine::backoff::Backoff;
 use engine::election;
 use engine::env::Env;
@@ -55,7 +52,7 @@ use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
 use crate::support::race::unless;
-use crate::turn::{Attempt, Ended, Places, Stop};
+use crate::turn::Places;
 
 /// The shortest and the longest time between two requests for the seats that have deliveries.
 pub(crate) const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(45));
@@ -109,15 +106,10 @@ impl Inboxes {
         Inboxes(Arc::new(Shared { env, plane, runtime, waits, places, seats, first_look, listeners, skips, clock }))
     }
 
-    /// Gives a held seat its deliveries, until the node gives the seat up. `run` runs one turn with all that wait together.
+    /// Gives a held seat its deliveries, until the node gives the seat up.
     ///
-    /// After a voluntary end it finishes the running turn. After a fenced one it drops the turn at once.
-    pub async fn work<F: Future<Output = Ended>>(&self, seat: Seat, run: impl Fn(Seat, Vec<Delivery>) -> F) {
-        self.serve(&seat, &Given(&self.0.env, run)).await;
-    }
-
-    /// As [`Inboxes::work`], with an agent that keeps a journal.
-    pub(crate) async fn serve(&self, seat: &Seat, agent: &impl Agent) {
+    /// After a voluntary end it finishes the running turns. After a fenced one it drops them at once.
+    pub(crate) async fn work(&self, seat: &Seat, agent: &impl Agent) {
         let Shared { env, plane, runtime, waits, seats, listeners, .. } = &*self.0;
         let wake = Arc::new(Wake::default());
         let company = runtime.current().map_or(0, |applied| applied.company.roles.len());
@@ -193,39 +185,10 @@ impl Inboxes {
     }
 }
 
-/// The agent that a caller of [`Inboxes::work`] gives.
-struct Given<'a, R>(&'a Env, R);
-
-impl<R: Fn(Seat, Vec<Delivery>) -> F, F: Future<Output = Ended>> Agent for Given<'_, R> {
-    async fn attempt(&self, Attempt { seat, deliveries, pace, .. }: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
-        // It may have any effect.
-        pace.until_marked().await;
-        match (self.1)(seat.clone(), deliveries.to_vec()).await {
-            Ended::Done { reply } => {
-                let mut outcome = Outcome::new(End::Done, self.0.wall());
-                outcome.set_reply(reply);
-                Ok(outcome)
-            }
-            Ended::Deferred { why } => Err(Stop::Waits(Reason::Outage, why)),
-            Ended::NoBudget(refused) => Err(Stop::NoBudget(refused)),
-            Ended::Failed { error } => Err(Stop::Failed { error, is_charged: false }),
-            Ended::Fenced => Err(Stop::Fenced),
-        }
-    }
-}
-
-/// Puts a delivery into a seat's inbox, and wakes the seat. Returns whether its id is new there.
-///
-/// # Errors
-/// An invalid or too large delivery, before anything is sent. Unknown: send it again, with the same id.
-pub async fn send(plane: &Plane, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-    crate::mail::post::send(plane, seat, None, delivery).await
-}
-
 /// Puts a dead letter back into its seat's inbox. Returns whether there was one.
 ///
 /// # Errors
-/// As [`send`].
+/// An empty or too long handle or id, before anything is sent. Unknown: call it again.
 pub async fn replay(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> {
     let is_there = on!(plane, store => election::by_quorum(store.inbox().replay(seat, id)).await)?;
     announce(plane, &subject(seat), None).await;

@@ -16,6 +16,9 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use coordproto::company::Company;
+use coordproto::record::delivery::Delivery;
+use coordproto::record::outcome::{self, Outcome};
+use coordproto::wait::Reason;
 use coordproto::window::Windows;
 use engine::slots::budgets::Caps;
 use engine::store::faulty::{Fault, Verb};
@@ -28,11 +31,13 @@ use super::*;
 use crate::control::{self, Author, AuthorKind, Change, Control, Dependencies, Expect};
 use crate::duties::{Parts, maintenance};
 use crate::local::Local;
+use crate::mail::post::send;
 use crate::runtime::Applied;
 use crate::runtime::values::Values;
 use crate::seal::Keyring;
 use crate::seats::{Block, End};
 use crate::testing::{self};
+use crate::turn::{Attempt, Stop};
 
 /// The texts of each turn, in their order.
 type Turns = Arc<Mutex<Vec<Vec<String>>>>;
@@ -44,6 +49,41 @@ struct Worked {
     turns: Turns,
 }
 
+/// The reply of an attempt, or why it stopped.
+type Attempted = Result<&'static str, Stop>;
+
+/// An agent whose attempts are calls of a function.
+struct Scripted<R>(Env, R);
+
+impl<R: Fn(Vec<Delivery>) -> F, F: Future<Output = Attempted>> Agent for Scripted<R> {
+    async fn attempt(&self, Attempt { deliveries, pace, .. }: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
+        // It may have any effect.
+        pace.until_marked().await;
+        let reply = (self.1)(deliveries.to_vec()).await?;
+        let mut outcome = Outcome::new(outcome::End::Done, self.0.wall());
+        outcome.set_reply(reply.to_owned());
+        Ok(outcome)
+    }
+}
+
+/// Works a seat with a scripted agent.
+fn spawn_seat<F: Future<Output = Attempted> + Send>(
+    inboxes: Inboxes,
+    seat: Seat,
+    run: impl Fn(Vec<Delivery>) -> F + Send + Sync + 'static,
+) -> Task<()> {
+    let agent = Scripted(inboxes.0.env.clone(), run);
+    tasks::spawn(async move { inboxes.work(&seat, &agent).await })
+}
+
+fn deferred(why: &str) -> Attempted {
+    Err(Stop::Waits(Reason::Outage, why.to_owned()))
+}
+
+fn failed(error: &str) -> Attempted {
+    Err(Stop::Failed { error: error.to_owned(), is_charged: false })
+}
+
 impl Fleet {
     async fn new() -> Fleet {
         let fleet = testing::fleet(3);
@@ -53,12 +93,12 @@ impl Fleet {
 
     async fn send(&self, ids: &[&str]) {
         for id in ids {
-            assert_eq!(send(&self.plane, "ada", &delivery(id)).await, Ok(true));
+            assert_eq!(send(&self.plane, "ada", None, &delivery(id)).await, Ok(true));
         }
     }
 
     /// Works the seat. `run` decides how a turn with these texts ends. `None`: never.
-    fn work(&self, seat: &Seat, run: impl Fn(&[String]) -> Option<Ended> + Send + Sync + 'static) -> Task<()> {
+    fn work(&self, seat: &Seat, run: impl Fn(&[String]) -> Option<Attempted> + Send + Sync + 'static) -> Task<()> {
         self.work_in(self.inboxes(), seat, run)
     }
 
@@ -79,10 +119,10 @@ impl Fleet {
         &self,
         inboxes: Inboxes,
         seat: &Seat,
-        run: impl Fn(&[String]) -> Option<Ended> + Send + Sync + 'static,
+        run: impl Fn(&[String]) -> Option<Attempted> + Send + Sync + 'static,
     ) -> Task<()> {
         let (seat, turns) = (seat.clone(), self.turns.clone());
-        let run = move |_, deliveries: Vec<Delivery>| {
+        let run = move |deliveries: Vec<Delivery>| {
             let texts: Vec<String> = deliveries.into_iter().map(|delivery| delivery.text).collect();
             turns.lock().push(texts.clone());
             let ended = run(&texts);
@@ -93,7 +133,7 @@ impl Fleet {
                 }
             }
         };
-        tasks::spawn(async move { inboxes.work(seat, run).await })
+        spawn_seat(inboxes, seat, run)
     }
 
     async fn until(&self, what: &str, is_so: impl AsyncFn() -> bool) {
@@ -117,15 +157,15 @@ fn delivery(id: &str) -> Delivery {
     Delivery { id: id.to_owned(), from: "operator:ada".to_owned(), text: id.to_owned(), at: Timestamp::UNIX_EPOCH }
 }
 
-fn done(_: &[String]) -> Option<Ended> {
-    Some(Ended::Done { reply: String::new() })
+fn done(_: &[String]) -> Option<Attempted> {
+    Some(Ok(""))
 }
 
 #[tokio::test(start_paused = true)]
 async fn seat_waiting_for_a_permit_gets_all_deliveries_in_one_turn() {
     let (fleet, bob, ada) = (Fleet::new().await, Seat::new("bob", 1, []), Seat::new("ada", 2, []));
     let inboxes = fleet.inboxes_with(1);
-    assert_eq!(send(&fleet.plane, "bob", &delivery("x")).await, Ok(true));
+    assert_eq!(send(&fleet.plane, "bob", None, &delivery("x")).await, Ok(true));
     let _bob = fleet.work_in(inboxes.clone(), &bob, |_| None);
     fleet.until("bob's turn runs", async || !fleet.turns.lock().is_empty()).await;
     let _ada = fleet.work_in(inboxes, &ada, done);
@@ -205,7 +245,7 @@ async fn deferred_turn_is_not_counted_as_failure() {
     fleet.send(&["a"]).await;
     let asked = fleet.turns.clone();
     let _working = fleet.work(&Seat::new("ada", 1, []), move |texts| match asked.lock().len() {
-        ..=40 => Some(Ended::Deferred { why: "no provider answers".to_owned() }),
+        ..=40 => Some(deferred("no provider answers")),
         _ => done(texts),
     });
     fleet.until("40 are deferred", async || fleet.turns.lock().len() == 40).await;
@@ -246,7 +286,7 @@ async fn seat_without_budget_waits_for_a_higher_ceiling_or_the_next_window() {
     fleet.send(&["a"]).await;
     let asked = fleet.turns.clone();
     let _working = fleet.work(&Seat::new("ada", 1, []), move |texts| match asked.lock().len() {
-        1 | 3 | 5 => Some(Ended::NoBudget(Box::new(refused.clone()))),
+        1 | 3 | 5 => Some(Err(Stop::NoBudget(Box::new(refused.clone())))),
         _ => done(texts),
     });
     let hours = Duration::from_secs(5 * 3600);
@@ -277,7 +317,7 @@ async fn delivery_that_always_fails_is_given_up_and_the_others_run() {
     let fleet = Fleet::new().await;
     fleet.send(&["a", "b", "poison", "c"]).await;
     let _working = fleet.work(&Seat::new("ada", 1, []), |texts| match texts.iter().any(|text| text == "poison") {
-        true => Some(Ended::Failed { error: "it is poisonous".to_owned() }),
+        true => Some(failed("it is poisonous")),
         false => done(texts),
     });
     fleet.until("the inbox is empty", async || fleet.is_empty().await).await;
@@ -514,7 +554,7 @@ async fn inbox_of_a_seat_that_left_is_deleted_after_a_week() {
     fleet.send(&["a", "b"]).await;
     let first = on!(&fleet.plane, store => store.inbox().waiting("ada", 1).await).unwrap().remove(0);
     on!(&fleet.plane, store => store.inbox().give_up(&first, "x", Timestamp::UNIX_EPOCH).await).unwrap();
-    assert_eq!(send(&fleet.plane, "bob", &delivery("c")).await, Ok(true));
+    assert_eq!(send(&fleet.plane, "bob", None, &delivery("c")).await, Ok(true));
 
     let company = |roles: serde_json::Value| json!({"name": "acme", "roles": roles});
     let week = Duration::from_secs(7 * 24 * 3600);

@@ -29,7 +29,6 @@ use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::Outcome;
 use coordproto::wait::Reason;
-use engine::election::confirm_absence;
 use engine::env::Env;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::budgets::Refused;
@@ -52,7 +51,6 @@ use crate::local::{Event, EventRow, Local, TURN_ENDED};
 use crate::mcp::Servers;
 use crate::observe::faults::Faults;
 use crate::observe::metrics::node::{TURN_SECONDS, TURN_TOKENS, TURNS};
-use crate::observe::waits::Waits;
 use crate::plane::{Plane, on};
 use crate::runtime::Runtime;
 use crate::seats::Seat;
@@ -60,30 +58,6 @@ use crate::support::race::unless;
 
 /// How many events may wait for the database after their turns. A slow disk then slows the turns.
 const LATE_EVENTS_MAX: usize = 1024;
-
-/// How a turn ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ended {
-    /// The agent handled the deliveries.
-    Done {
-        /// Its last message.
-        reply: String,
-    },
-    /// Something that the turn needs is away, such as the provider or the budget. The deliveries wait, at no cost.
-    Deferred {
-        /// What is away.
-        why: String,
-    },
-    /// A budget is spent. The deliveries wait until its window ends or its ceiling is raised.
-    NoBudget(Box<Refused>),
-    /// The turn failed by itself. This counts against its deliveries.
-    Failed {
-        /// The error. It has no secrets.
-        error: String,
-    },
-    /// The node lost the seat. The turn wrote nothing after that.
-    Fenced,
-}
 
 /// Why an attempt stopped before its turn had an outcome.
 #[derive(Debug)]
@@ -111,16 +85,6 @@ impl Stop {
             Stop::NoBudget(_) => "no_budget",
             Stop::Refused(_) | Stop::Failed { .. } => "failed",
             Stop::Fenced => "fenced",
-        }
-    }
-
-    fn into_ended(self) -> Ended {
-        match self {
-            Stop::Waits(_, why) | Stop::Aside(_, why, _) => Ended::Deferred { why },
-            Stop::Overtaken => Ended::Deferred { why: "an earlier holder wrote the seat's journal".to_owned() },
-            Stop::NoBudget(refused) => Ended::NoBudget(refused),
-            Stop::Refused(error) | Stop::Failed { error, .. } => Ended::Failed { error },
-            Stop::Fenced => Ended::Fenced,
         }
     }
 }
@@ -169,8 +133,6 @@ struct Shared {
     budget_doubts: budget::Doubts,
     headroom: budget::Headroom,
     late_events: Arc<Semaphore>,
-    /// The waits of [`Turns::run`], whose caller gets the reason as its result.
-    waits: Waits,
     _pull: Task<()>,
     _limits: Task<()>,
 }
@@ -219,7 +181,6 @@ impl Turns {
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling, options.plane.broadcast().clone());
         let limits = tasks::spawn(providers.hear_limits());
-        let waits = Waits::new(options.env.clone());
         let (refusals, histories, budget_doubts, headroom) = Default::default();
         let late_events = Arc::new(Semaphore::new(LATE_EVENTS_MAX));
         Turns(Arc::new(Shared {
@@ -233,42 +194,9 @@ impl Turns {
             budget_doubts,
             headroom,
             late_events,
-            waits,
             _pull: pull,
             _limits: limits,
         }))
-    }
-
-    /// Runs the agent of a seat with these deliveries. Stops at once when the node loses the seat.
-    ///
-    /// If an earlier call with one of them stopped after a tool call, this one goes on from its journal.
-    /// The turn runs in the conversation that the inbox has for the first of them.
-    pub async fn run(&self, seat: &Seat, deliveries: &[Delivery]) -> Ended {
-        let Shared { options, waits, .. } = &*self.0;
-        let head = SharedHead::default();
-        let mut journal = Journal::new(&options.env, &options.plane, waits, seat, &head);
-        let run = async {
-            journal.read().await?;
-            journal.find(deliveries);
-            journal.close_abandoned(journal.unattended()).await?;
-            if let Some(turn) = journal.turn().cloned() {
-                journal.resume(turn).await?;
-            }
-            journal.is_held()?;
-            let stored = conversation_of(&options.plane, seat.handle(), deliveries).await?;
-            let conversation = stored.as_ref();
-            let spent = &mut Spent::default();
-            let pace = &Pace::at_once();
-            let outcome =
-                self.attempt(Attempt { seat, conversation, deliveries, journal: &mut journal, spent, pace }).await?;
-            journal.close(deliveries.len()).await?;
-            Ok::<_, Stop>(Ended::Done { reply: outcome.reply.unwrap_or_default() })
-        };
-        tokio::select! {
-            biased;
-            ended = Box::pin(run) => ended.unwrap_or_else(Stop::into_ended),
-            () = seat.fenced() => Ended::Fenced,
-        }
     }
 
     /// How many API keys of the applied company cool down. A key that an operator has replaced does not count.
@@ -305,15 +233,6 @@ impl Turns {
             }
         }
         ended
-    }
-}
-
-/// The conversation of a turn's deliveries. A caller of [`Turns::run`] may give some that no inbox has.
-async fn conversation_of(plane: &Plane, seat: &str, deliveries: &[Delivery]) -> Result<Option<ConversationKey>, Error> {
-    let Some(first) = deliveries.first() else { return Ok(None) };
-    match confirm_absence(|| async { on!(plane, store => store.inbox().delivery(seat, &first.id).await) }).await {
-        Err(Error::BadArgument(_)) => Ok(None),
-        letter => Ok(letter?.and_then(|letter| letter.conversation)),
     }
 }
 

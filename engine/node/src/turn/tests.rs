@@ -34,6 +34,7 @@ use zeroize::Zeroizing;
 
 use super::*;
 use crate::local::EventQuery;
+use crate::observe::waits::Waits;
 use crate::runtime::Applied;
 use crate::runtime::values::Values;
 use crate::testing::{self};
@@ -52,6 +53,30 @@ struct Node {
     servers: Servers,
     local: Local,
     plane: Plane,
+    waits: Waits,
+}
+
+/// What these tests compare of an attempt's result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Ended {
+    Done { reply: String },
+    Deferred { why: String },
+    NoBudget(Box<Refused>),
+    Failed { error: String },
+    Fenced,
+}
+
+impl From<Result<Outcome, Stop>> for Ended {
+    fn from(result: Result<Outcome, Stop>) -> Ended {
+        match result {
+            Ok(outcome) => Ended::Done { reply: outcome.reply.unwrap_or_default() },
+            Err(Stop::Waits(_, why) | Stop::Aside(_, why, _)) => Ended::Deferred { why },
+            Err(Stop::Overtaken) => Ended::Deferred { why: "overtaken".to_owned() },
+            Err(Stop::NoBudget(refused)) => Ended::NoBudget(refused),
+            Err(Stop::Refused(error) | Stop::Failed { error, .. }) => Ended::Failed { error },
+            Err(Stop::Fenced) => Ended::Fenced,
+        }
+    }
 }
 
 impl Fleet {
@@ -76,7 +101,7 @@ impl Fleet {
             runtime: runtime.clone(),
             servers: servers.clone(),
         });
-        Node { turns, runtime, servers, local, plane }
+        Node { turns, runtime, servers, local, plane, waits: Waits::new(self.env.clone()) }
     }
 
     async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
@@ -87,7 +112,33 @@ impl Fleet {
 impl Node {
     /// Runs a turn with one delivery.
     async fn says(&self, seat: &Seat, text: &str) -> Ended {
-        self.turns.run(seat, &[delivery(text)]).await
+        self.attempt(seat, None, &[delivery(text)]).await
+    }
+
+    /// One attempt outside of a seat's loop, so that nothing repeats it. It goes on from the journal of an earlier one.
+    async fn attempt(&self, seat: &Seat, conversation: Option<&ConversationKey>, deliveries: &[Delivery]) -> Ended {
+        let head = SharedHead::default();
+        let mut journal = Journal::new(&self.turns.0.options.env, &self.plane, &self.waits, seat, &head);
+        let attempt = async {
+            journal.read().await?;
+            journal.find(deliveries);
+            journal.close_abandoned(journal.unattended()).await?;
+            if let Some(turn) = journal.turn().cloned() {
+                journal.resume(turn).await?;
+            }
+            journal.is_held()?;
+            let spent = &mut Spent::default();
+            let pace = &Pace::at_once();
+            let attempt = Attempt { seat, conversation, deliveries, journal: &mut journal, spent, pace };
+            let outcome = self.turns.attempt(attempt).await?;
+            journal.close(deliveries.len()).await?;
+            Ok(outcome)
+        };
+        tokio::select! {
+            biased;
+            result = Box::pin(attempt) => Ended::from(result),
+            () = seat.fenced() => Ended::Fenced,
+        }
     }
 
     /// The counters of the company and of a seat.

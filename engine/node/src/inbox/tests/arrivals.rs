@@ -66,7 +66,7 @@ async fn ledger_is_asked_again_after_a_slow_read_of_the_delivery() {
     let _slow = count(&fleet, Verb::Copy, Fault::Delay(Duration::from_secs(2)));
     fleet.send(&["a"]).await;
     fleet.env.sleep(Duration::from_secs(1)).await;
-    let dropped = Outcome::new(crate::inbox::End::Dropped, fleet.env.wall());
+    let dropped = Outcome::new(outcome::End::Dropped, fleet.env.wall());
     on!(&fleet.plane, store => store.ledger().conclude("ada", "a", &dropped).await).unwrap();
     fleet.until("it has left", async || fleet.is_empty().await).await;
     assert!(fleet.turns.lock().is_empty());
@@ -87,7 +87,7 @@ async fn announced_delivery_that_a_replica_lacks_is_read_through_the_leader() {
 #[tokio::test(start_paused = true)]
 async fn first_attempt_that_fails_is_counted() {
     let fleet = Fleet::new().await;
-    let _working = fleet.work(&Seat::new("ada", 1, []), |_| Some(Ended::Failed { error: "no".to_owned() }));
+    let _working = fleet.work(&Seat::new("ada", 1, []), |_| Some(failed("no")));
     fleet.env.sleep(Duration::from_secs(1)).await;
     fleet.send(&["a"]).await;
     fleet.until("it is given up", async || !fleet.dead_letters().await.is_empty()).await;
@@ -103,7 +103,7 @@ async fn seats_that_start_together_share_one_look_and_miss_no_delivery() {
     let _working: Vec<_> = handles.map(|seat| fleet.work_in(inboxes.clone(), &Seat::new(seat, 1, []), done)).collect();
     fleet.env.sleep(TICK * 2).await;
     assert!(indexes() <= 6, "{} indexes for 201 seats", indexes());
-    join_all(["s0", "s199"].map(async |seat| send(&fleet.plane, seat, &delivery(seat)).await.unwrap())).await;
+    join_all(["s0", "s199"].map(async |seat| send(&fleet.plane, seat, None, &delivery(seat)).await.unwrap())).await;
     fleet.env.sleep(TICK * 2).await;
     assert_eq!(*fleet.turns.lock(), [["before"], ["s0"], ["s199"]]);
 }
@@ -117,7 +117,7 @@ async fn shared_look_that_times_out_is_repeated_once_for_all_seats() {
     let _working: Vec<_> = handles.map(|seat| fleet.work_in(inboxes.clone(), &Seat::new(seat, 1, []), done)).collect();
     fleet.env.sleep(TICK * 2).await;
     let indexes = count(&fleet, Verb::Index, Fault::None);
-    send(&fleet.plane, "s100", &delivery("new")).await.unwrap();
+    send(&fleet.plane, "s100", None, &delivery("new")).await.unwrap();
     fleet.env.sleep(TICK * 2).await;
     assert_eq!(*fleet.turns.lock(), [["new"]], "an announced delivery does not wait for the look");
     fleet.env.sleep(Duration::from_secs(20)).await;
@@ -145,8 +145,8 @@ async fn removal_on_a_busy_node_waits_for_the_second_unless_the_holder_needs_it(
     let waiting = async || on!(&plane, store => store.inbox().waiting("ada", 9).await).unwrap();
     for is_needed in [false, true] {
         join_all((0..9).map(|_| plane.bursts().next())).await;
-        assert_eq!(send(&plane, "ada", &delivery(&is_needed.to_string())).await, Ok(true));
-        let outcome = Outcome::new(crate::inbox::End::Done, env.wall());
+        assert_eq!(send(&plane, "ada", None, &delivery(&is_needed.to_string())).await, Ok(true));
+        let outcome = Outcome::new(outcome::End::Done, env.wall());
         removals.finish(&env, &plane, waiting().await, outcome, true).await;
         let began = env.now();
         env.sleep(TICK).await;

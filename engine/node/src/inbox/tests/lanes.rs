@@ -20,12 +20,12 @@ impl Fleet {
     /// Works a seat with turns of ten seconds.
     fn work_slowly(&self, inboxes: &Inboxes, seat: &Seat) -> Task<()> {
         let (inboxes, seat, env, turns) = (inboxes.clone(), seat.clone(), self.env.clone(), self.turns.clone());
-        let run = move |_, deliveries: Vec<Delivery>| {
+        let run = move |deliveries: Vec<Delivery>| {
             turns.lock().push(deliveries.into_iter().map(|delivery| delivery.text).collect());
             let env = env.clone();
-            async move { (env.sleep(SECOND * 10).await, Ended::Done { reply: String::new() }).1 }
+            async move { (env.sleep(SECOND * 10).await, Ok("")).1 }
         };
-        tasks::spawn(async move { inboxes.work(seat, run).await })
+        spawn_seat(inboxes, seat, run)
     }
 
     async fn turns_after(&self, seconds: u32) -> usize {
@@ -34,8 +34,8 @@ impl Fleet {
     }
 }
 
-fn fails_with_poison(texts: &[String]) -> Option<Ended> {
-    if texts[0].starts_with("poison") { Some(Ended::Failed { error: "no".to_owned() }) } else { done(texts) }
+fn fails_with_poison(texts: &[String]) -> Option<Attempted> {
+    if texts[0].starts_with("poison") { Some(failed("no")) } else { done(texts) }
 }
 
 #[tokio::test(start_paused = true)]
@@ -68,7 +68,7 @@ async fn busy_seat_starves_no_other_and_no_conversation_runs_beside_itself() {
         fleet.send_in(&nth.to_string(), &format!("later {nth}")).await;
     }
     fleet.turns_after(1).await;
-    send(&fleet.plane, "bob", &delivery("bob")).await.unwrap();
+    send(&fleet.plane, "bob", None, &delivery("bob")).await.unwrap();
     fleet.turns_after(12).await;
     assert_eq!(fleet.turns.lock().concat()[..4], ["0", "later 1", "later 2", "later 3"]);
     assert!(fleet.turns.lock().concat().contains(&"bob".to_owned()));
@@ -100,7 +100,7 @@ async fn failing_conversations_keep_their_order_and_counts_and_hold_no_other() {
 #[tokio::test(start_paused = true)]
 async fn outage_is_retried_by_no_more_conversations_than_run_at_once() {
     let fleet = Fleet::crowded(json!({"concurrent_conversations": 2}), 100).await;
-    let _working = fleet.work(&Seat::new("ada", 1, []), |_| Some(Ended::Deferred { why: "away".to_owned() }));
+    let _working = fleet.work(&Seat::new("ada", 1, []), |_| Some(deferred("away")));
     assert!((20..100).contains(&fleet.turns_after(600).await));
     assert!(fleet.turns.lock().concat().iter().all(|id| id == "0" || id == "1"));
 }
@@ -140,19 +140,15 @@ async fn turns_that_two_deaths_have_interrupted_run_alone() {
 
 #[tokio::test(start_paused = true)]
 async fn wait_stays_visible_during_each_retry_and_ends_with_the_delivery() {
-    for ended in [Ended::Failed { error: "no".to_owned() }, Ended::Deferred { why: "away".to_owned() }] {
+    for stop in [failed, deferred] {
         let fleet = Fleet::new().await;
         let (inboxes, turns) = (fleet.inboxes(), fleet.turns.clone());
         let (waits, shown) = (inboxes.0.waits.clone(), inboxes.0.waits.clone());
-        let run = move |_, _| {
+        let run = move |_| {
             turns.lock().push(Vec::from_iter(shown.of("ada").map(|wait| wait.why)));
-            std::future::ready(if turns.lock().len() < 4 {
-                ended.clone()
-            } else {
-                Ended::Done { reply: String::new() }
-            })
+            std::future::ready(if turns.lock().len() < 4 { stop("no") } else { Ok("") })
         };
-        let _working = tasks::spawn(async move { inboxes.work(Seat::new("ada", 1, []), run).await });
+        let _working = spawn_seat(inboxes, Seat::new("ada", 1, []), run);
         // An announced delivery begins without the journal's head, so its first retry reads that.
         fleet.turns_after(5).await;
         fleet.send_in("a", "a1").await;

@@ -26,18 +26,18 @@ async fn dropped_delivery_never_runs_and_a_running_one_keeps_its_reply() {
     assert_eq!(find(&fleet.plane, "ada", "x").await, Ok(Found::Absent));
     assert_eq!((fleet.drop_message("a").await, fleet.drop_message("a").await), (true, false));
     let dropped = fleet.outcome("a").await;
-    assert_eq!((dropped.end, dropped.error.as_deref()), (crate::inbox::End::Dropped, Some("grace dropped it")));
+    assert_eq!((dropped.end, dropped.error.as_deref()), (outcome::End::Dropped, Some("grace dropped it")));
 
     let (inboxes, env, turns) = (fleet.inboxes(), fleet.env.clone(), fleet.turns.clone());
-    let run = move |_, deliveries: Vec<Delivery>| {
+    let run = move |deliveries: Vec<Delivery>| {
         turns.lock().push(deliveries.into_iter().map(|delivery| delivery.text).collect());
         let env = env.clone();
         async move {
             env.sleep(Duration::from_secs(10)).await;
-            Ended::Done { reply: "yes".to_owned() }
+            Ok("yes")
         }
     };
-    let _working = tasks::spawn(async move { inboxes.work(Seat::new("ada", 1, []), run).await });
+    let _working = spawn_seat(inboxes, Seat::new("ada", 1, []), run);
     fleet.until("a turn runs", async || !fleet.turns.lock().is_empty()).await;
     assert!(fleet.drop_message("b").await);
     fleet.until("it has its reply", async || fleet.outcome("b").await.reply.is_some()).await;
@@ -57,7 +57,7 @@ struct Timeouts(Arc<AtomicUsize>);
 impl Agent for Timeouts {
     async fn attempt(&self, Attempt { deliveries, spent, .. }: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {
         if deliveries[0].id != "slow" {
-            return Ok(Outcome::new(crate::inbox::End::Done, Timestamp::UNIX_EPOCH));
+            return Ok(Outcome::new(outcome::End::Done, Timestamp::UNIX_EPOCH));
         }
         self.0.fetch_add(1, Ordering::SeqCst);
         spent.estimated = 100;
@@ -70,7 +70,7 @@ async fn charged_attempts_without_an_answer_end_in_a_dead_letter() {
     let (fleet, attempts) = (Fleet::new().await, Arc::new(AtomicUsize::new(0)));
     fleet.send(&["slow", "b"]).await;
     let (inboxes, agent, began) = (fleet.inboxes(), Timeouts(attempts.clone()), fleet.env.now());
-    let _working = tasks::spawn(async move { inboxes.serve(&Seat::new("ada", 1, []), &agent).await });
+    let _working = tasks::spawn(async move { inboxes.work(&Seat::new("ada", 1, []), &agent).await });
     fleet.until("the inbox is empty", async || fleet.is_empty().await).await;
     assert_eq!(fleet.dead_letters().await, ["slow: no answer in time"]);
     assert_eq!(

@@ -47,7 +47,7 @@ async fn ask_without_a_channel_leaves_an_event() {
     let local = Local::open(&dir.path().join("n1"), env.clone()).await.unwrap();
     let (waits, skips) = (Waits::new(env.clone()), Some(Skips::new(env, plane, &local)));
     let id = "ask-0123456789abcdef-1";
-    assert_eq!(send(plane, "ada", &Delivery { from: "seat:bob".to_owned(), ..delivery(id) }).await, Ok(true));
+    assert_eq!(send(plane, "ada", None, &Delivery { from: "seat:bob".to_owned(), ..delivery(id) }).await, Ok(true));
     let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), 4, waits, skips);
     let _working = fleet.work_in(inboxes, &seat, done);
     fleet.until("it is skipped", async || !skipped(&local).await.is_empty()).await;

@@ -36,7 +36,7 @@ impl Capped {
     async fn send(&self, count: usize) {
         for nth in 0..count {
             let large = Delivery { text: "x".repeat(BYTES_MAX / 2 + 1), ..delivery(&nth.to_string()) };
-            assert_eq!(send(&self.fleet.plane, "ada", &large).await, Ok(true));
+            assert_eq!(send(&self.fleet.plane, "ada", None, &large).await, Ok(true));
         }
     }
 
@@ -49,17 +49,17 @@ impl Capped {
     }
 
     fn hold(&self, token: u64) -> (Seat, Task<()>) {
-        self.hold_in(self.inboxes(4), token, Ended::Done { reply: String::new() })
+        self.hold_in(self.inboxes(4), token, || Ok(""))
     }
 
-    fn hold_in(&self, inboxes: Inboxes, token: u64, ended: Ended) -> (Seat, Task<()>) {
+    fn hold_in(&self, inboxes: Inboxes, token: u64, end: fn() -> Attempted) -> (Seat, Task<()>) {
         let (seat, env) = (Seat::new("ada", token, []), self.fleet.env.clone());
         let (held, wakes, began) = (seat.clone(), self.wakes.clone(), self.began);
-        let run = move |_, deliveries: Vec<Delivery>| {
+        let run = move |deliveries: Vec<Delivery>| {
             wakes.lock().push((env.now().since(began).as_millis(), deliveries[0].id.clone()));
-            std::future::ready(ended.clone())
+            std::future::ready(end())
         };
-        (seat, tasks::spawn(async move { inboxes.work(held, run).await }))
+        (seat, spawn_seat(inboxes, held, run))
     }
 
     async fn at(&self, millisecond: u32) {
@@ -152,11 +152,11 @@ async fn permit_that_arrives_in_the_next_window_counts_there_too() {
 async fn valve_is_asked_after_the_wait_for_a_place_and_a_closed_one_takes_no_place() {
     let (capped, bob) = (Capped::new(2).await, Seat::new("bob", 1, []));
     let inboxes = capped.inboxes(1);
-    assert_eq!(send(&capped.fleet.plane, "bob", &delivery("x")).await, Ok(true));
+    assert_eq!(send(&capped.fleet.plane, "bob", None, &delivery("x")).await, Ok(true));
     let _bob = capped.fleet.work_in(inboxes.clone(), &bob, |_| None);
     capped.at(300).await;
     capped.send(5).await;
-    let _ada = capped.hold_in(inboxes.clone(), 2, Ended::Done { reply: String::new() });
+    let _ada = capped.hold_in(inboxes.clone(), 2, || Ok(""));
     capped.at(2100).await;
     bob.end(End::Fenced);
     capped.at(2500).await;
@@ -207,7 +207,7 @@ async fn changed_or_removed_cap_applies_in_the_same_window() {
 async fn each_retry_is_a_wake_and_the_valve_keeps_its_reason_and_its_backoff() {
     let capped = Capped::new(1).await;
     capped.send(1).await;
-    let _held = capped.hold_in(capped.inboxes(4), 1, Ended::Deferred { why: "away".to_owned() });
+    let _held = capped.hold_in(capped.inboxes(4), 1, || deferred("away"));
     // Each apply ends the backoff, so a second attempt meets the valve.
     capped.at(1100).await;
     let since = capped.waits.of("ada");

@@ -69,7 +69,7 @@ impl Fleet {
         let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime, 4);
         let work = |handle: &&str| {
             let (inboxes, agents, seat) = (inboxes.clone(), agents.clone(), Seat::new(*handle, token, []));
-            tasks::spawn(async move { inboxes.serve(&seat, &agents).await })
+            tasks::spawn(async move { inboxes.work(&seat, &agents).await })
         };
         Holder { plane, _working: seats.iter().map(work).collect() }
     }
@@ -100,7 +100,9 @@ async fn ask_runs_alone_and_its_reply_reaches_only_the_asker() {
     company["roles"]["bob"] = json!({"asks": ["ada"]});
     company["roles"]["ada"] = json!({"title": "Counter", "asks": ["bob"], "tools": []});
     let plane = fleet.plane("sender").await;
-    let private = async |id: &str| inbox::send(&plane, "bob", &Delivery { id: id.into(), ..delivery("private") }).await;
+    let private = async |id: &str| {
+        crate::mail::post::send(&plane, "bob", None, &Delivery { id: id.into(), ..delivery("private") }).await
+    };
     assert_eq!(private("before").await, Ok(true));
     let (ada, id) = fleet.asked(&company).await;
     assert_eq!(private("after").await, Ok(true));

@@ -74,13 +74,13 @@ async fn erased_conversation_is_gone_from_the_next_turn_of_every_seat() {
 }
 
 #[tokio::test]
-async fn turn_of_a_library_program_runs_in_the_stored_conversation_and_is_fenced() {
+async fn history_of_a_conversation_fences_an_earlier_holder() {
     let (provider, fleet) = (Provider::start(|_| says("yes")).await, Fleet::new());
     let node = fleet.node("n1", &company(&provider.url)).await;
     for (token, text, ended) in [(2, "a1", done("yes")), (2, "b1", done("yes")), (1, "a2", Ended::Fenced)] {
-        fleet.send_in(Some(&text[..1]), text).await;
+        let key = text[..1].parse().unwrap();
         let deliveries = [Delivery { id: text.to_owned(), ..delivery(text) }];
-        assert_eq!(node.turns.run(&Seat::new("ada", token, []), &deliveries).await, ended);
+        assert_eq!(node.attempt(&Seat::new("ada", token, []), Some(&key), &deliveries).await, ended);
     }
     assert_eq!(prompts(&provider), ["a1", "b1"]);
 }
@@ -106,7 +106,7 @@ async fn agent_that_keeps_answering_its_own_comments_raises_a_fault() {
     for nth in 0..6 {
         let text = json!({"comment": {"body": if nth == 0 { "A question." } else { "Thank you." }}}).to_string();
         let webhook = Delivery { id: nth.to_string(), from: "webhook:code".to_owned(), ..delivery(&text) };
-        assert_eq!(node.turns.run(&seat("ada"), &[webhook]).await, done("yes"));
+        assert_eq!(node.attempt(&seat("ada"), None, &[webhook]).await, done("yes"));
         assert_eq!(node.turns.0.faults.all().len(), usize::from(nth == 5));
     }
 }

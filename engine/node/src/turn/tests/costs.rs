@@ -216,7 +216,7 @@ async fn place_is_free_before_the_charge_only_far_below_the_companys_ceiling() {
     });
     let free_at_the_charge = async || {
         let (head, deliveries, spent) = (SharedHead::default(), &[delivery("say")], &mut Spent::default());
-        let journal = &mut Journal::new(&fleet.env, &node.plane, &node.turns.0.waits, &ada, &head);
+        let journal = &mut Journal::new(&fleet.env, &node.plane, &node.waits, &ada, &head);
         let pace = &Pace::new(node.plane.bursts().clone(), Some(places.take().await), true, true);
         let attempt = Attempt { seat: &ada, conversation: None, deliveries, journal, spent, pace };
         assert!(Box::pin(node.turns.attempt(attempt)).await.is_ok());

@@ -96,7 +96,7 @@ async fn turn_that_runs_again_after_a_crash_before_its_outcome_replaces_its_exch
     let (fleet, company) = (Fleet::new(), company(&provider.url));
     // This node stores the history, and no outcome.
     let dies = fleet.node("n1", &company).await;
-    crate::inbox::send(&dies.plane, "ada", &delivery("hello")).await.unwrap();
+    crate::mail::post::send(&dies.plane, "ada", None, &delivery("hello")).await.unwrap();
     assert_eq!(dies.says(&seat("ada"), "hello").await, done("lost"));
 
     let _next = fleet.holder(2, &company).await;

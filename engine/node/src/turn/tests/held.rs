@@ -53,7 +53,7 @@ impl Fleet {
         let agents = Agents { turns: node.turns.clone(), brakes, activity: Activity::new(env.clone()) };
         let (skips, held) = (Some(inbox::Skips::new(&env, &plane, &node.local)), seat.clone());
         let inboxes = Inboxes::with_waits(env, plane, node.runtime.clone(), 4, waits.clone(), skips);
-        let working = tasks::spawn(async move { inboxes.serve(&held, &agents).await });
+        let working = tasks::spawn(async move { inboxes.work(&held, &agents).await });
         Holder { node, seat, waits, working }
     }
 

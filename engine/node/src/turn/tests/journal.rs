@@ -191,7 +191,7 @@ async fn last_answer_in_the_journal_is_neither_asked_nor_remembered_twice() {
     on!(plane, store => store.inbox().begin(&none, "a", 1).await).unwrap();
     let (seat, deliveries) = (seat("ada"), [waiting]);
     tokio::select! {
-        ended = first.turns.run(&seat, &deliveries) => panic!("{ended:?}"),
+        ended = first.attempt(&seat, None, &deliveries) => panic!("{ended:?}"),
         () = fleet.until("the turn has ended", || tries.load(Ordering::SeqCst)) => {}
     }
     fleet.store.choose(|_| Fault::None);

@@ -14,7 +14,7 @@ async fn next_turn_reads_a_long_reply_whole_and_an_event_as_its_words() {
     company["integrations"] = json!({"chat": {"seat": "ada", "scheme": "slack", "signing_secret": "${ONE}"}});
     let node = fleet.node("n1", &company).await;
     let event = format!("Event: message\n{}", json!({"blocks": "noise", "event": {"type": "message", "text": "Hi"}}));
-    node.turns.run(&seat("ada"), &[Delivery { from: "webhook:chat".to_owned(), ..delivery(&event) }]).await;
+    node.attempt(&seat("ada"), None, &[Delivery { from: "webhook:chat".to_owned(), ..delivery(&event) }]).await;
     assert!(provider.requests()[0].last().ends_with(&event));
     node.says(&seat("ada"), "How did it end?").await;
     let prompt = last_prompt(&provider);

@@ -76,18 +76,20 @@ async fn released_and_expired_locks_are_read_once_by_listings_and_watches() {
     counted.take_records_read("lock");
     assert_eq!(names().await, ["lock:early"]);
 
-    let (calls, filter, delegated) = (Cell::new(0), class.filter(), fleet.delegated());
-    let change = async {
-        env.sleep(SECOND).await;
-        let _late = hold(&fleet, "lock:late").await;
-        early.release().await.unwrap();
-        env.sleep(SECOND).await;
-        assert_eq!((names().await, calls.get()), (vec!["lock:late".to_owned()], 3));
+    let mut follower = fleet.delegated().follower(class.filter());
+    follower.until_open().await.unwrap();
+    let mut hears_a_change = async || {
+        let by = env.now() + SECOND;
+        follower.until_changed(by).await.unwrap();
+        env.now() < by
     };
-    tokio::select! {
-        unknown = delegated.follow(&filter, |_| calls.set(calls.get() + 1)) => panic!("{unknown}"),
-        () = Box::pin(change) => {}
-    }
+    assert!(!hears_a_change().await);
+    let _late = hold(&fleet, "lock:late").await;
+    assert!(hears_a_change().await);
+    early.release().await.unwrap();
+    assert!(hears_a_change().await);
+    assert!(!hears_a_change().await);
+    assert_eq!(names().await, ["lock:late"]);
     assert!((1..30).contains(&counted.take_records_read("lock")));
 }
 

@@ -16,9 +16,6 @@ use crate::answer::{BadArgument, Cause};
 /// The longest key of a conversation, in bytes.
 pub const KEY_BYTES_MAX: usize = 200;
 
-/// The first version of the company document whose builds know conversations.
-pub const SINCE_VERSION: u32 = 3;
-
 const WRAPPER: &[u8] = br#"{"in_conversation":"#;
 
 /// Names one conversation in the whole company, such as a customer's ticket.

@@ -39,7 +39,7 @@ const FULL_RETRY_AFTER: &str = "30";
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(super) struct InConversation {
-    /// As the field of the body. Prefer that one: a node that is too old for conversations refuses the field, but ignores this parameter.
+    /// As the field of the body.
     #[param(value_type = Option<String>)]
     conversation: Option<ConversationKey>,
 }
@@ -65,8 +65,6 @@ fn not_accepted(refusal: Refusal) -> Response {
         Refusal::Body(BadBody::Encoding(_) | BadBody::Charset(_)) => {
             ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_body")
         }
-        Refusal::OlderNodes(_) => ApiError::new(StatusCode::CONFLICT, "older_nodes").hint("upgrade these nodes first"),
-        Refusal::NodesUnknown(_) => ApiError::unavailable(&why),
         Refusal::Full(_) => {
             let full = ApiError::new(StatusCode::TOO_MANY_REQUESTS, "inbox_full").detail(why);
             return ([(RETRY_AFTER, FULL_RETRY_AFTER)], full.hint("send it again later")).into_response();
@@ -108,7 +106,6 @@ pub(super) fn check(
     responses(
         (status = 202, body = Accepted),
         (status = 404, body = ApiError),
-        (status = 409, body = ApiError, description = "A live node knows no conversations."),
         (status = 429, body = ApiError, description = "The inbox is full.",
             headers(("Retry-After" = u32, description = "The seconds before another try."))),
     )
@@ -147,9 +144,6 @@ pub(super) async fn message(
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
     let skips = crate::inbox::Skips::new(env, plane, local);
     let stored = Box::pin(async {
-        if message.conversation.is_some() {
-            intake::allow_key(env, plane, &api.0.builds).await?;
-        }
         intake::message(plane, &skips, &handle, message.conversation.as_ref(), &delivery).await?;
         let Some(key) = may_clash else { return Ok(()) };
         intake::check_own_id(plane, &handle, key, &delivery.id).await
@@ -191,20 +185,10 @@ pub(super) async fn webhook(
     let applied = check(&control, |company| company.integrations.contains_key(&integration), missing)?;
     let crate::control::Dependencies { env, plane, .. } = control.deps();
     let request = Request { integration: &integration, headers: &headers, body: &body };
-    let stored = Box::pin(async {
-        if applied.company.integrations[&integration].conversation.is_some() {
-            intake::allow_key(env, plane, &api.0.builds).await?;
-        }
-        intake::webhook(env, plane, &applied, request).await
-    });
+    let stored = Box::pin(intake::webhook(env, plane, &applied, request));
     Ok(match api.0.storing_webhooks.on(plane).run(env, || plane.is_overloaded(), stored).await? {
         Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),
         Ok(Received::Challenge(challenge)) => challenge.into_response(),
-        // A sender repeats a webhook after this status. It has no token, so it gets no node's name.
-        Err(Refusal::OlderNodes(_)) => {
-            let why = "the integration's `conversation` needs a newer release on a live node";
-            ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "older_nodes").detail(why).into_response()
-        }
         Err(refusal @ Refusal::Signature(_)) => {
             // The newer company may have another scheme or secret.
             check_current(&control, &applied)?;

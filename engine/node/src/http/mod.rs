@@ -76,7 +76,6 @@ pub use crate::api::error::ApiError;
 use crate::cluster::certificates::Certificates;
 use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
-use crate::inbox::intake::Builds;
 use crate::observe::activity::Activity;
 use crate::observe::faults::Faults;
 use crate::observe::metrics::Sources;
@@ -127,7 +126,6 @@ struct Inner {
     /// Apart, so that a flood of webhooks refuses no message.
     storing_messages: overload::Storing,
     storing_webhooks: overload::Storing,
-    builds: Builds,
 
     /// Whether the node is in the fleet's list of nodes.
     present: watch::Sender<bool>,
@@ -182,7 +180,6 @@ impl Api {
             draining: AtomicBool::new(false),
             storing_messages: overload::Storing::default(),
             storing_webhooks: overload::Storing::default(),
-            builds: Builds::default(),
             present: watch::Sender::new(false),
             metrics,
             sources: Sources::default(),

@@ -4,7 +4,6 @@
 //! slot `inbox`. Tests: `intake/tests.rs`, `inbox/tests/webhooks.rs`, `engine/node/tests/http/deliveries.rs`.
 
 pub(crate) mod body;
-mod builds;
 pub(crate) mod conversation;
 pub(crate) mod filter;
 pub(crate) mod form;
@@ -24,7 +23,6 @@ use engine::slots::inbox::Offered;
 use hyper::HeaderMap;
 
 use self::body::{BadBody, Body};
-pub(crate) use self::builds::Builds;
 use self::senders::Read;
 use super::skips::skipped;
 use super::{HOOKS, Skips, announce, subject};
@@ -50,10 +48,6 @@ pub(crate) enum Refusal {
     Body(#[from] BadBody),
     #[error("{0}")]
     Full(Full),
-    #[error("`conversation` needs a newer release on these live nodes: {}", .0.join(", "))]
-    OlderNodes(Vec<String>),
-    #[error("it is unknown whether all nodes know conversations: {0}")]
-    NodesUnknown(String),
     #[error(transparent)]
     Store(#[from] Error),
 }
@@ -66,7 +60,7 @@ impl Refusal {
             Refusal::Signature(_) => "signature",
             Refusal::Body(_) | Refusal::Store(Error::BadArgument(_)) => "body",
             Refusal::Full(_) => "full",
-            Refusal::OlderNodes(_) | Refusal::NodesUnknown(_) | Refusal::Store(Error::Unknown(_)) => "unavailable",
+            Refusal::Store(Error::Unknown(_)) => "unavailable",
         };
         INTAKE_REFUSED.add(&[reason], 1);
     }
@@ -86,11 +80,6 @@ pub(crate) enum Received {
     Stored,
     /// Slack checks the URL, and wants this text in the reply. No seat gets it.
     Challenge(String),
-}
-
-/// Refuses a delivery in a conversation while a live node could not work it.
-pub(crate) async fn allow_key(env: &Env, plane: &Plane, builds: &Builds) -> Result<(), Refusal> {
-    Box::pin(builds.allow_keys(env, plane)).await.inspect_err(Refusal::count)
 }
 
 /// Puts an operator's message into a seat's inbox, and wakes the seat.

@@ -1,10 +1,8 @@
-//! Which deliveries with a key share a turn, in which order, and when a node accepts a key.
+//! Which deliveries with a key share a turn, and in which order.
 
 use super::webhooks::Door;
 use super::*;
-use crate::inbox::intake::{Builds, Refusal};
 use crate::mail::post;
-use crate::plane::NAMES_WITHIN;
 
 impl Fleet {
     pub(super) async fn send_in(&self, key: &str, id: &str) {
@@ -52,31 +50,4 @@ async fn webhooks_of_one_issue_share_a_turn_and_one_without_an_issue_shares_none
         door.signed("code", &[], body.as_bytes()).await;
     }
     assert_eq!(door.handled().await, [0, 1, 3, 2, 4].map(|nth| bodies[nth].clone()));
-}
-
-#[tokio::test(start_paused = true)]
-async fn key_is_refused_while_an_older_node_is_live_and_the_last_answer_outlasts_an_outage() {
-    let (fleet, builds) = (Fleet::new().await, Builds::default());
-    let allowed = async |fault| {
-        fleet.env.sleep(NAMES_WITHIN * 2).await;
-        fleet.store.choose(move |_| fault);
-        let answer = intake::allow_key(&fleet.env, &fleet.plane, &builds).await;
-        fleet.store.choose(|_| Fault::None);
-        answer
-    };
-    assert!(matches!(allowed(Fault::DropRequest).await, Err(Refusal::NodesUnknown(_))));
-    assert_eq!([allowed(Fault::None).await, allowed(Fault::DropRequest).await], [Ok(()), Ok(())]);
-
-    let (.., old) = fleet.join_apart(&fleet.env, "old").await;
-    let presence = testing::announce(&old, json!({"company_version": 2})).await;
-    for fault in [Fault::None, Fault::DropRequest] {
-        assert_eq!(
-            allowed(fault).await.unwrap_err().to_string(),
-            "`conversation` needs a newer release on these live nodes: old"
-        );
-    }
-    drop(presence);
-    assert_eq!(allowed(Fault::None).await, Ok(()));
-    fleet.counts.take();
-    assert_eq!((intake::allow_key(&fleet.env, &fleet.plane, &builds).await, fleet.counts.take().total()), (Ok(()), 0));
 }

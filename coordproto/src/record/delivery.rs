@@ -6,18 +6,20 @@ mod announcement;
 mod backlog;
 pub mod dropped;
 mod failures;
-mod posted;
+mod hook;
 
-use std::collections::BTreeSet;
-
+use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 pub use self::announcement::Announcement;
 pub use self::backlog::{Backlog, Full, Limit, RECORDS_MAX};
 pub use self::failures::Failures;
-pub use self::posted::Posted;
-use super::keyed::{Keyed, checked, key_of};
+pub use self::hook::Hook;
+use super::conversation::{ConversationKey, split, wrap};
+use super::journal::Turn;
+use super::keyed::{Keyed, checked, json, key_of};
+use super::outcome::Outcome;
 use crate::answer::{BadArgument, Cause};
 use crate::key::{Class, Filter, Key};
 use crate::slot::{INBOX, Slot};
@@ -44,6 +46,12 @@ pub struct Waiting {
     /// The delivery.
     #[serde(flatten)]
     pub delivery: Delivery,
+    /// The turn that gave it up after a tool call, before its replay. The next attempt goes on from that turn's journal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub turn: Option<Turn>,
+    /// Its conversation. The store has it in a wrapper around the record.
+    #[serde(skip)]
+    pub conversation: Option<ConversationKey>,
 }
 
 /// A dead letter: a delivery whose turns failed too often.
@@ -59,126 +67,127 @@ pub struct DeadLetter {
     pub error: String,
     /// When it left the inbox.
     pub given_up_at: Timestamp,
+    /// The turn that gave it up after a tool call. Only the stored record has this field and the next two.
+    #[serde(skip)]
+    pub turn: Option<Turn>,
+    /// How that turn ended, without the error. The record of a very large delivery, or of release 0.1.0, has none.
+    #[serde(skip)]
+    pub outcome: Option<Outcome>,
+    /// Its conversation.
+    #[serde(skip)]
+    pub conversation: Option<ConversationKey>,
 }
 
-/// A webhook as it was received. Its signature is not verified yet.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hook {
-    /// The integration that it was posted to.
-    pub integration: String,
-    /// The id that this fleet gave it.
-    pub id: String,
-    /// The sender's id. A retry of the sender has the same one.
-    pub sender_id: Option<String>,
-    /// The signature of the body.
-    pub signature: Option<String>,
-    /// The body, byte for byte.
-    pub body: String,
-    /// When it was received.
-    pub at: Timestamp,
+/// What the record of a dead letter has beside the fields that the API shows.
+#[derive(Serialize, Deserialize)]
+struct LastTurn<T, O> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    turn: Option<T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    outcome: Option<O>,
 }
 
-/// The turns of a seat that began with the same delivery, and did not handle it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FailedTurns {
-    /// The seat's handle.
-    pub seat: String,
-    /// The id of the first delivery of these turns.
-    pub first: String,
-    /// Their numbers, the running turn included. A process that dies in its turn leaves the number here.
-    pub turns: BTreeSet<u64>,
-}
-
-impl FailedTurns {
-    /// The record of a seat without a failed turn.
-    pub fn none(seat: &str) -> FailedTurns {
-        FailedTurns { seat: seat.to_owned(), first: String::new(), turns: BTreeSet::new() }
+impl Waiting {
+    /// A delivery that no turn has begun with.
+    pub fn new(seat: &str, conversation: Option<&ConversationKey>, delivery: Delivery) -> Waiting {
+        Waiting { seat: seat.to_owned(), delivery, turn: None, conversation: conversation.cloned() }
     }
 
-    /// How many turns with this first delivery have failed.
-    pub fn with(&self, first: &str) -> usize {
-        if self.first == first { self.turns.len() } else { 0 }
-    }
-
-    /// The record while a turn runs. A turn that is counted already changes nothing.
-    #[must_use]
-    pub fn begun(&self, first: &str, turn: u64) -> FailedTurns {
-        let earlier = if self.first == first { self.turns.clone() } else { BTreeSet::new() };
-        let turns = earlier.into_iter().chain([turn]).collect();
-        FailedTurns { seat: self.seat.clone(), first: first.to_owned(), turns }
-    }
-
-    /// The record after a turn that does not count.
-    #[must_use]
-    pub fn spared(&self, turn: u64) -> FailedTurns {
-        let turns = self.turns.iter().copied().filter(|failed| *failed != turn).collect();
-        FailedTurns { turns, ..self.clone() }
+    /// Selects the deliveries of one seat.
+    ///
+    /// # Errors
+    /// An empty or too long handle.
+    pub fn of(seat: &str) -> Result<Filter, BadArgument> {
+        Ok(Filter::below(&key_of(&[("class", "wait"), ("seat", seat)])?))
     }
 }
 
-/// The table of one class of records: an id below the name of its queue.
-macro_rules! queued {
-    ($record:ident, $class:literal, $queue:ident, $($id:ident).+) => {
-        impl Keyed for $record {
-            const SLOT: &'static Slot = &INBOX;
-            const IS_SEALED: bool = true;
+impl Keyed for Waiting {
+    const SLOT: &'static Slot = &INBOX;
+    const IS_SEALED: bool = true;
 
-            type Name<'a> = (&'a str, &'a str);
+    type Name<'a> = (&'a str, &'a str);
 
-            fn name(&self) -> (&str, &str) {
-                (&self.$queue, &self.$($id).+)
-            }
+    fn name(&self) -> (&str, &str) {
+        (&self.seat, &self.delivery.id)
+    }
 
-            fn key_of((queue, id): (&str, &str)) -> Result<Key, BadArgument> {
-                key_of(&[("class", $class), (stringify!($queue), queue), ("id", id)])
-            }
+    fn key_of((seat, id): (&str, &str)) -> Result<Key, BadArgument> {
+        key_of(&[("class", "wait"), ("seat", seat), ("id", id)])
+    }
 
-            fn filter() -> Filter {
-                Class::parse($class).expect("it is made of literal bytes").filter()
-            }
+    fn filter() -> Filter {
+        Class::parse("wait").expect("it is made of literal bytes").filter()
+    }
 
-            fn decode(key: &Key, value: &[u8]) -> Result<Self, Cause> {
-                checked(key, super::conversation::split(value)?.1)
-            }
+    fn decode(key: &Key, value: &[u8]) -> Result<Waiting, Cause> {
+        let (conversation, value) = split(value)?;
+        Ok(Waiting { conversation, ..checked(key, value)? })
+    }
+
+    fn encode(&self) -> Bytes {
+        wrap(self.conversation.as_ref(), super::encode(self))
+    }
+}
+
+impl DeadLetter {
+    /// Selects the dead letters of one seat.
+    ///
+    /// # Errors
+    /// An empty or too long handle.
+    pub fn of(seat: &str) -> Result<Filter, BadArgument> {
+        Ok(Filter::below(&key_of(&[("class", "dead"), ("seat", seat)])?))
+    }
+
+    /// Its outcome, with the error.
+    pub fn into_outcome(self) -> Outcome {
+        match self.outcome {
+            Some(outcome) => Outcome { error: Some(self.error), ..outcome },
+            None => Outcome::dead_letter(&self.error, self.given_up_at),
         }
-
-        impl $record {
-            /// Selects the records of one queue.
-            ///
-            /// # Errors
-            /// An empty or too long name.
-            pub fn of($queue: &str) -> Result<Filter, BadArgument> {
-                Ok(Filter::below(&key_of(&[("class", $class), (stringify!($queue), $queue)])?))
-            }
-        }
-    };
+    }
 }
 
-queued!(Waiting, "wait", seat, delivery.id);
-queued!(DeadLetter, "dead", seat, delivery.id);
-queued!(Hook, "hook", integration, id);
+impl Keyed for DeadLetter {
+    const SLOT: &'static Slot = &INBOX;
+    const IS_SEALED: bool = true;
+
+    type Name<'a> = (&'a str, &'a str);
+
+    fn name(&self) -> (&str, &str) {
+        (&self.seat, &self.delivery.id)
+    }
+
+    fn key_of((seat, id): (&str, &str)) -> Result<Key, BadArgument> {
+        key_of(&[("class", "dead"), ("seat", seat), ("id", id)])
+    }
+
+    fn filter() -> Filter {
+        Class::parse("dead").expect("it is made of literal bytes").filter()
+    }
+
+    fn decode(key: &Key, value: &[u8]) -> Result<DeadLetter, Cause> {
+        let (conversation, value) = split(value)?;
+        let LastTurn { turn, outcome } = json(value)?;
+        Ok(DeadLetter { turn, outcome, conversation, ..checked(key, value)? })
+    }
+
+    fn encode(&self) -> Bytes {
+        #[derive(Serialize)]
+        struct Stored<'a> {
+            #[serde(flatten)]
+            letter: &'a DeadLetter,
+            #[serde(flatten)]
+            last_turn: LastTurn<&'a Turn, &'a Outcome>,
+        }
+        let last_turn = LastTurn { turn: self.turn.as_ref(), outcome: self.outcome.as_ref() };
+        wrap(self.conversation.as_ref(), super::encode(&Stored { letter: self, last_turn }))
+    }
+}
 
 /// The seat of a key of deliveries, dead letters or failed turns.
 pub fn seat_of(key: &Key) -> Option<String> {
     key.segments().nth(1)
-}
-
-impl Keyed for FailedTurns {
-    const SLOT: &'static Slot = &INBOX;
-
-    type Name<'a> = &'a str;
-
-    fn name(&self) -> &str {
-        &self.seat
-    }
-
-    fn key_of(seat: &str) -> Result<Key, BadArgument> {
-        key_of(&[("class", "failed"), ("seat", seat)])
-    }
-
-    fn filter() -> Filter {
-        Class::parse("failed").expect("it is made of literal bytes").filter()
-    }
 }
 
 #[cfg(test)]
@@ -192,7 +201,7 @@ mod tests {
 
     #[test]
     fn waiting_delivery_keeps_its_wire_shape() {
-        let waiting = Waiting { seat: "alpha".into(), delivery: delivery() };
+        let waiting = Waiting::new("alpha", None, delivery());
         let wire = r#"{"seat":"alpha","id":"m.1","from":"operator:ada","text":"hello","at":"2026-01-02T03:04:05Z"}"#;
         assert_eq!(waiting.encode(), wire);
         let key = waiting.key().unwrap();
@@ -211,11 +220,24 @@ mod tests {
     }
 
     #[test]
-    fn turns_count_by_their_first_delivery_and_once() {
-        let second = FailedTurns::none("alpha").begun("a", 7).begun("a", 7).begun("a", 3);
-        assert_eq!((second.with("a"), second.with("b")), (2, 0));
-        assert_eq!(second.spared(7).spared(7).with("a"), 1);
-        assert_eq!(second.begun("b", 9).with("b"), 1);
-        assert_eq!(second.encode(), r#"{"seat":"alpha","first":"a","turns":[3,7]}"#);
+    fn dead_letter_stores_its_turn_outcome_and_conversation_and_shows_none_of_them() {
+        let at = delivery().at;
+        let dead = DeadLetter {
+            seat: "alpha".into(),
+            delivery: delivery(),
+            error: "no".into(),
+            given_up_at: at,
+            turn: Some(Turn::new(1, vec!["m.1".into()])),
+            outcome: Some(Outcome::new(crate::record::outcome::End::DeadLetter, at)),
+            conversation: Some("t1".parse().unwrap()),
+        };
+        let shown = serde_json::json!(dead);
+        assert!(["turn", "outcome", "conversation"].iter().all(|field| shown.get(field).is_none()), "{shown}");
+        let mut record = shown;
+        record["turn"] = serde_json::json!(dead.turn);
+        record["outcome"] = serde_json::json!(dead.outcome);
+        let stored: serde_json::Value = serde_json::from_slice(&dead.encode()).unwrap();
+        assert_eq!(stored, serde_json::json!({"in_conversation": "t1", "record": record}));
+        assert_eq!(DeadLetter::decode(&dead.key().unwrap(), &dead.encode()), Ok(dead));
     }
 }

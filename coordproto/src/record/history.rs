@@ -20,7 +20,7 @@ pub const EXCHANGES_MAX: usize = 20;
 /// How many bytes of text a history keeps. Written as JSON they can become six times as long, far below a record's limit.
 pub const BYTES_MAX: usize = 32 << 10;
 
-/// How many bytes of one text [`History::push`] and open work keep.
+/// How many bytes of one text open work keeps, and the name of a turn depends on.
 pub const TEXT_BYTES_MAX: usize = 4 << 10;
 
 /// How many tool calls of one turn a history keeps: the last ones.
@@ -44,17 +44,6 @@ const GAP: &str = " […] ";
 
 /// The class of the histories of conversations. The key of a shared history is only the handle.
 const CLASS: &str = "conversation";
-
-/// The last exchanges of a seat.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct History {
-    /// The seat's handle.
-    pub handle: String,
-    /// The fencing token of the holder that wrote it. A holder with a lower one has lost the seat.
-    pub token: u64,
-    /// The exchanges, the oldest first.
-    pub exchanges: Vec<Exchange>,
-}
 
 /// What a turn was asked, and its reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +75,7 @@ pub struct PastCall {
 }
 
 impl PastCall {
-    /// A call for [`Remembered::add_whole`], which gives it its position.
+    /// A call for [`History::add`], which gives it its position.
     pub fn new(tool: &str, arguments: &str, result: CallResult, text: &str) -> PastCall {
         let tool = cut(tool, NAME_BYTES_MAX).into();
         let arguments = without_middle(arguments, BYTES_MAX).into();
@@ -103,71 +92,31 @@ pub fn without_middle(text: &str, most: usize) -> Cow<'_, str> {
     [&text[..text.floor_char_boundary(half)], GAP, &text[text.ceil_char_boundary(text.len() - half)..]].concat().into()
 }
 
-impl History {
-    /// The history of a seat without a turn.
-    pub fn new(handle: impl Into<String>) -> History {
-        History { handle: handle.into(), ..History::default() }
-    }
-
-    /// Adds an exchange. Shortens its texts, and drops the oldest exchanges above the limits.
-    pub fn push(&mut self, Exchange { at, asked, replied }: Exchange) {
-        let short = |text: &str| cut(text, TEXT_BYTES_MAX).into_owned();
-        self.exchanges.push(Exchange { at, asked: short(&asked), replied: short(&replied) });
-        let mut bytes = 0;
-        let fits = |exchange: &&Exchange| {
-            bytes += exchange.asked.len() + exchange.replied.len();
-            bytes <= BYTES_MAX
-        };
-        let kept = self.exchanges.iter().rev().take(EXCHANGES_MAX).take_while(fits).count();
-        self.exchanges.drain(..self.exchanges.len() - kept);
-    }
-}
-
-impl Keyed for History {
-    const SLOT: &'static Slot = &HISTORIES;
-    const IS_SEALED: bool = true;
-
-    type Name<'a> = &'a str;
-
-    fn name(&self) -> &str {
-        &self.handle
-    }
-
-    fn key_of(handle: &str) -> Result<Key, BadArgument> {
-        key_of(&[("handle", handle)])
-    }
-
-    fn is_key(key: &Key) -> bool {
-        key.segments().count() == 1
-    }
-}
-
-/// A history that names the turn of its last exchange. A turn that runs again after a crash replaces that exchange.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The last exchanges of a seat, in one conversation or outside of any.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Remembered {
-    /// The history. A reader of [`History`] ignores the rest.
-    #[serde(flatten)]
-    pub history: History,
+pub struct History {
+    /// The seat's handle.
+    pub handle: String,
+    /// The fencing token of the holder that wrote it. A holder with a lower one has lost the seat.
+    pub token: u64,
+    /// The exchanges, the oldest first.
+    pub exchanges: Vec<Exchange>,
     /// Its conversation. `None` for the history that all deliveries without a key share.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conversation: Option<ConversationKey>,
+    /// The turn of its last exchange. A turn that runs again after a crash replaces that exchange.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     last_turn: Option<String>,
-    /// The tool calls of its exchanges, in their order. Release 0.3.0 drops all of them when it writes the history.
+    /// The tool calls of its exchanges, in their order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub calls: Vec<PastCall>,
 }
 
-impl Remembered {
+impl History {
     /// The history of a seat without a turn.
-    pub fn new(handle: &str, conversation: Option<&ConversationKey>) -> Remembered {
-        Remembered {
-            history: History::new(handle),
-            conversation: conversation.cloned(),
-            last_turn: None,
-            calls: Vec::new(),
-        }
+    pub fn new(handle: &str, conversation: Option<&ConversationKey>) -> History {
+        History { handle: handle.to_owned(), conversation: conversation.cloned(), ..History::default() }
     }
 
     /// Selects the histories of all conversations.
@@ -199,31 +148,25 @@ impl Remembered {
 
     /// The exchanges before a turn.
     pub fn before(&self, turn: Option<&str>) -> &[Exchange] {
-        match self.history.exchanges.split_last() {
+        match self.exchanges.split_last() {
             Some((_, before)) if turn.is_some() && self.last_turn.as_deref() == turn => before,
-            Some(_) | None => &self.history.exchanges,
+            Some(_) | None => &self.exchanges,
         }
-    }
-
-    /// As [`Remembered::add_whole`], without calls, and with at most [`TEXT_BYTES_MAX`] of each text.
-    pub fn add(&mut self, turn: Option<&str>, exchange: Exchange) -> bool {
-        let [asked, replied] = [&exchange.asked, &exchange.replied].map(|text| cut(text, TEXT_BYTES_MAX).into_owned());
-        self.add_whole(turn, Exchange { at: exchange.at, asked, replied }, &[])
     }
 
     /// Adds the exchange of a turn with its calls. Returns `false` if it has this very answer already.
     ///
     /// A full history first shortens its long exchanges, and then drops the oldest.
-    pub fn add_whole(&mut self, turn: Option<&str>, exchange: Exchange, calls: &[PastCall]) -> bool {
+    pub fn add(&mut self, turn: Option<&str>, exchange: Exchange, calls: &[PastCall]) -> bool {
         let is_reply = |kept: &str| {
             kept == exchange.replied || kept.split_once(GAP).is_some_and(|(head, _)| exchange.replied.starts_with(head))
         };
-        if self.history.exchanges.last().is_some_and(|last| last.at == exchange.at && is_reply(&last.replied)) {
+        if self.exchanges.last().is_some_and(|last| last.at == exchange.at && is_reply(&last.replied)) {
             return false;
         }
         let position = self.before(turn).len();
-        self.history.exchanges.truncate(position);
-        self.history.exchanges.push(exchange);
+        self.exchanges.truncate(position);
+        self.exchanges.push(exchange);
         self.calls.retain(|call| call.exchange < position);
         let last_calls = &calls[calls.len().saturating_sub(CALLS_MAX)..];
         self.calls.extend(last_calls.iter().map(|call| PastCall { exchange: position, ..call.clone() }));
@@ -234,21 +177,21 @@ impl Remembered {
 
     /// How many bytes count towards [`BYTES_MAX`].
     pub fn bytes(&self) -> usize {
-        (0..self.history.exchanges.len()).map(|position| self.bytes_of(position)).sum()
+        (0..self.exchanges.len()).map(|position| self.bytes_of(position)).sum()
     }
 
     fn bytes_of(&self, position: usize) -> usize {
-        let Exchange { asked, replied, .. } = &self.history.exchanges[position];
+        let Exchange { asked, replied, .. } = &self.exchanges[position];
         let calls = self.calls.iter().filter(|call| call.exchange == position);
         let calls = calls.map(|call| CALL_BYTES + call.tool.len() + call.arguments.len() + call.text.len());
         asked.len() + replied.len() + calls.sum::<usize>()
     }
 
     fn make_room(&mut self) {
-        while self.history.exchanges.len() > EXCHANGES_MAX {
+        while self.exchanges.len() > EXCHANGES_MAX {
             self.drop_oldest();
         }
-        let count = self.history.exchanges.len();
+        let count = self.exchanges.len();
         for position in 0..count {
             let excess @ 1.. = self.bytes().saturating_sub(BYTES_MAX) else { return };
             let least = if position + 1 == count { NEWEST_BYTES_MIN } else { OLDER_BYTES_MIN };
@@ -261,7 +204,7 @@ impl Remembered {
 
     /// Takes `excess` bytes from the longest texts of an exchange.
     fn shorten(&mut self, position: usize, excess: usize) {
-        let Exchange { asked, replied, .. } = &mut self.history.exchanges[position];
+        let Exchange { asked, replied, .. } = &mut self.exchanges[position];
         let calls = self.calls.iter_mut().filter(|call| call.exchange == position);
         let mut texts = vec![asked, replied];
         texts.extend(calls.flat_map(|call| [&mut call.arguments, &mut call.text]));
@@ -276,30 +219,31 @@ impl Remembered {
     }
 
     fn drop_oldest(&mut self) {
-        self.history.exchanges.remove(0);
+        self.exchanges.remove(0);
         self.calls.retain(|call| call.exchange > 0);
         self.calls.iter_mut().for_each(|call| call.exchange -= 1);
     }
 }
 
-impl Keyed for Remembered {
-    const SLOT: &'static Slot = History::SLOT;
-    const IS_SEALED: bool = History::IS_SEALED;
+impl Keyed for History {
+    const SLOT: &'static Slot = &HISTORIES;
+    const IS_SEALED: bool = true;
+
     type Name<'a> = (&'a str, Option<&'a ConversationKey>);
 
     fn name(&self) -> Self::Name<'_> {
-        (self.history.name(), self.conversation.as_ref())
+        (&self.handle, self.conversation.as_ref())
     }
 
     fn key_of((handle, conversation): Self::Name<'_>) -> Result<Key, BadArgument> {
         match conversation {
             Some(key) => key_of(&[("class", CLASS), ("handle", handle), ("conversation", key.as_str())]),
-            None => History::key_of(handle),
+            None => key_of(&[("handle", handle)]),
         }
     }
 
     fn is_key(key: &Key) -> bool {
-        History::is_key(key) || key.segments().next().as_deref() == Some(CLASS)
+        key.segments().count() == 1 || key.segments().next().as_deref() == Some(CLASS)
     }
 }
 
@@ -314,11 +258,11 @@ mod tests {
 
     #[test]
     fn a_record_keeps_its_wire_shape() {
-        let mut record = History { token: 7, ..History::new("ada") };
-        record.push(exchange("ready?"));
+        let mut record = History { token: 7, ..History::new("ada", None) };
+        assert!(record.add(None, exchange("ready?"), &[]));
         let wire = r#"{"handle":"ada","token":7,"exchanges":[{"at":"1970-01-01T00:00:00Z","asked":"ready?","replied":"yes"}]}"#;
         assert_eq!(record.encode(), wire);
-        let key = History::key_of("ada").unwrap();
+        let key = History::key_of(("ada", None)).unwrap();
         assert_eq!(History::decode(&key, wire.as_bytes()).unwrap(), record);
         for wire in ["", "{}", "garbage", r#"{"handle":"bob","token":7,"exchanges":[]}"#] {
             assert!(matches!(History::decode(&key, wire.as_bytes()), Err(Cause::Undecodable(_))), "{wire}");
@@ -327,53 +271,52 @@ mod tests {
 
     #[test]
     fn history_keeps_the_newest_exchanges_within_its_limits() {
-        let mut record = History::new("ada");
+        let mut record = History::new("ada", None);
         for nth in 0..2 * EXCHANGES_MAX {
-            record.push(exchange(nth.to_string()));
+            assert!(add(&mut record, nth, "yes", &[]));
         }
         let kept: Vec<&str> = record.exchanges.iter().map(|exchange| &*exchange.asked).collect();
         assert_eq!((kept.len(), kept[0], kept[EXCHANGES_MAX - 1]), (EXCHANGES_MAX, "20", "39"));
 
         // The control character takes six bytes in JSON.
-        for _ in 0..2 * EXCHANGES_MAX {
-            record.push(exchange("\u{1}".repeat(1 << 20)));
+        for nth in 0..2 * EXCHANGES_MAX {
+            assert!(add(&mut record, 100 + nth, &"\u{1}".repeat(1 << 20), &[]));
         }
         let texts: usize = record.exchanges.iter().map(|one| one.asked.len() + one.replied.len()).sum();
         assert!(record.exchanges.len() > 1 && texts <= BYTES_MAX, "{texts} bytes");
         assert!(record.encode().len() < 256 << 10, "{} bytes", record.encode().len());
     }
 
-    fn add(record: &mut Remembered, turn: usize, replied: &str, calls: &[PastCall]) -> bool {
+    fn add(record: &mut History, turn: usize, replied: &str, calls: &[PastCall]) -> bool {
         let (at, asked) = (Timestamp::from_second(turn as i64).unwrap(), turn.to_string());
-        record.add_whole(Some(&turn.to_string()), Exchange { at, asked, replied: replied.to_owned() }, calls)
+        record.add(Some(&turn.to_string()), Exchange { at, asked, replied: replied.to_owned() }, calls)
     }
 
     #[test]
     fn recent_exchanges_stay_whole_with_their_own_calls() {
-        let (mut record, reply) = (Remembered::new("ada", None), "x".repeat(6000));
+        let (mut record, reply) = (History::new("ada", None), "x".repeat(6000));
         for turn in 0..30 {
             let calls = [PastCall::new("post", &turn.to_string(), CallResult::Ok, "sent")];
             assert!(add(&mut record, turn, "an attempt before a crash", &calls));
             assert!(add(&mut record, turn, &reply, &calls));
         }
-        let exchanges = &record.history.exchanges;
+        let exchanges = &record.exchanges;
         assert_eq!((exchanges.len(), record.calls.len()), (5, 5));
         assert!(exchanges.iter().all(|exchange| exchange.replied == reply));
         assert!(record.calls.iter().all(|call| call.arguments == exchanges[call.exchange].asked));
-        let key = History::key_of("ada").unwrap();
-        assert_eq!(History::decode(&key, &record.encode()).unwrap(), record.history);
-        assert_eq!(Remembered::decode(&key, &record.encode()).unwrap(), record);
+        let key = History::key_of(("ada", None)).unwrap();
+        assert_eq!(History::decode(&key, &record.encode()).unwrap(), record);
     }
 
     #[test]
     fn huge_turn_is_bounded_and_leaves_its_neighbours() {
-        let (mut record, huge) = (Remembered::new("ada", None), format!("first{}last", "\u{1}ü".repeat(50_000)));
+        let (mut record, huge) = (History::new("ada", None), format!("first{}last", "\u{1}ü".repeat(50_000)));
         let calls = vec![PastCall::new(&huge, &huge, CallResult::Ok, &huge); 2 * CALLS_MAX];
         assert!(calls[0].text.len() <= RESULT_BYTES_MAX);
         assert!(add(&mut record, 0, "before", &[]) && add(&mut record, 1, &huge, &calls));
         assert!(!add(&mut record, 1, &huge, &calls), "it has this answer");
         assert!(add(&mut record, 2, &"x".repeat(20_000), &[]));
-        let [before, long, after] = &record.history.exchanges[..] else { panic!("{record:?}") };
+        let [before, long, after] = &record.exchanges[..] else { panic!("{record:?}") };
         assert_eq!((&*before.replied, record.calls.len(), after.replied.len()), ("before", CALLS_MAX, 20_000));
         assert!(long.replied.starts_with("first") && long.replied.ends_with("last"));
         assert!(record.bytes() <= BYTES_MAX && record.encode().len() < 256 << 10);

@@ -174,6 +174,13 @@ impl Outcome {
         }
     }
 
+    /// The outcome of a delivery that was given up with this error.
+    pub fn dead_letter(error: &str, at: Timestamp) -> Outcome {
+        let mut outcome = Outcome::new(End::DeadLetter, at);
+        outcome.set_error(error);
+        outcome
+    }
+
     /// What an erasure leaves of a delivery, so that its id still prevents a repetition.
     pub fn erased(conversation: &ConversationKey, at: Timestamp) -> Outcome {
         Outcome { conversation: Some(conversation.clone()), ..Outcome::new(End::Erased, at) }

@@ -1,6 +1,6 @@
 //! A node of the fleet: the process `crewlet`.
 //!
-//! A module uses only those in the rows below it. The one exception, `inbox/released.rs`, keeps three released paths.
+//! A module uses only those in the rows below it.
 //!
 //! | module | its job |
 //! | --- | --- |
@@ -38,9 +38,9 @@ pub mod client;
 mod cluster;
 pub mod config;
 pub mod control;
-mod duties;
+pub mod duties;
 pub mod http;
-pub mod inbox;
+mod inbox;
 pub mod local;
 mod mail;
 pub mod mcp;
@@ -59,7 +59,7 @@ mod status;
 mod support;
 #[cfg(test)]
 mod testing;
-pub mod turn;
+mod turn;
 
 pub use observe::{activity, changes};
 pub use runtime::values;

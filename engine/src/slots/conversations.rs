@@ -12,7 +12,7 @@ use coordproto::answer::{Error, Unknown};
 use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
 use coordproto::record::conversation::{ConversationKey, split};
-use coordproto::record::history::Remembered;
+use coordproto::record::history::History;
 use coordproto::record::work::OpenWork;
 use coordproto::slot::{HISTORIES, INBOX, LEDGER};
 
@@ -101,7 +101,7 @@ impl<S: Store> Conversations<S> {
     pub async fn erase(&self, conversation: &ConversationKey) -> Result<Vec<String>, Error> {
         operation::list(&self.histories, async {
             delete_all(&self.inbox, &OpenWork::of(conversation)?).await?;
-            let deleted = delete_all(&self.histories, &Remembered::of_conversation(conversation)?).await?;
+            let deleted = delete_all(&self.histories, &History::of_conversation(conversation)?).await?;
             let mut seats = Vec::from_iter(deleted.iter().filter_map(|key| key.segments().nth(1)));
             seats.sort_unstable();
             Ok(seats)

@@ -8,7 +8,7 @@
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
-use coordproto::record::history::{History, Remembered};
+use coordproto::record::history::History;
 
 use super::table::{Row, Table};
 use crate::store::listing::LIST_WITHIN;
@@ -23,25 +23,19 @@ pub type Histories<S> = Table<S, History>;
 #[non_exhaustive]
 pub struct ConversationPage {
     /// Their histories.
-    pub histories: Vec<Remembered>,
+    pub histories: Vec<History>,
     /// The `after` of the next page. `None` on the last one.
     pub next: Option<String>,
 }
 
 impl<S: Store> Histories<S> {
-    /// The same records and those of conversations, with the turn of each one's last exchange.
-    pub fn remembered(&self) -> Table<S, Remembered> {
-        Table::on(self.bucket.clone())
-    }
-
     /// At most `limit` conversations of a seat whose keys follow `after`. A recent erasure makes a page shorter.
     ///
     /// # Errors
     /// An empty or too long handle. Unknown, also for an unreadable history.
     pub async fn conversations(&self, seat: &str, after: &str, limit: usize) -> Result<ConversationPage, Error> {
         operation::list(&self.bucket, async {
-            let filter = Remembered::of_seat(seat)?;
-            let table = self.remembered();
+            let filter = History::of_seat(seat)?;
             let mut histories = Vec::new();
             // Escaped keys sort differently from names.
             let name_of = |key: &Key| String::from_iter(key.segments().skip(2));
@@ -49,7 +43,7 @@ impl<S: Store> Histories<S> {
             let NamePage { versions, next } = page.map_err(|unknown| unknown.during("list", filter.as_str()))?;
             for (key, version) in versions {
                 if let Some(row) = Row::live(Some(version)) {
-                    histories.push(table.read("list", &key, row)?.record);
+                    histories.push(self.read("list", &key, row)?.record);
                 }
             }
             histories.sort_unstable_by(|a, b| a.conversation.cmp(&b.conversation));
@@ -64,7 +58,7 @@ impl<S: Store> Histories<S> {
     /// Unknown: call it again.
     pub async fn trim(&self, most: u64) -> Result<u64, Unknown> {
         operation::list(&self.bucket, async {
-            let filter = Remembered::conversations();
+            let filter = History::conversations();
             let by = self.bucket.env().now() + LIST_WITHIN;
             let state = self.bucket.standing(by).await?;
             if state.records <= most {

@@ -20,20 +20,17 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{Index, Version};
-use coordproto::record::conversation::{ConversationKey, wrap};
-use coordproto::record::delivery::{Announcement, DeadLetter, Delivery, FailedTurns, Hook, Posted, Waiting, seat_of};
+use coordproto::record::conversation::ConversationKey;
+use coordproto::record::delivery::{Announcement, DeadLetter, Delivery, Failures, Hook, Waiting, seat_of};
 use coordproto::record::journal::{Head, entries_of};
 use coordproto::record::keyed::Keyed;
-use coordproto::record::status::cut;
 use coordproto::slot::INBOX;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
-use jiff::Timestamp;
 
 pub use self::backlog::Backlog;
 pub use self::census::{Census, DeadCensus};
 pub use self::dead::{DeadPage, Overdue};
 pub use self::intake::Offered;
-pub use self::letters::Letter;
 pub use self::queue::Front;
 use super::table::{Create, Row, Table};
 use crate::env::Instant;
@@ -42,9 +39,6 @@ use crate::store::create::create;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::replace::purge_revision;
 use crate::store::{Bucket, KeyScan, OpenError, Store, Values, check_size, operation, sealing};
-
-/// The longest error in a dead letter, in bytes.
-const ERROR_BYTES_MAX: usize = 2000;
 
 /// What a sealed dead letter has more than its plain delivery, in bytes. A delivery without this room could never leave the inbox.
 const DEAD_LETTER_BYTES: usize = 16 << 10;
@@ -88,36 +82,23 @@ impl<S: Store> Inbox<S> {
         Ok(Inbox::on(settings.open(store, &INBOX).await?))
     }
 
-    /// Puts a delivery into a seat's inbox. Returns whether its id is new there.
+    /// Puts a delivery into a seat's inbox, also into a full one. Returns its announcement if its id is new there.
     ///
     /// # Errors
     /// An empty or too long handle or id, or a delivery too large, before anything is sent. Unknown: send it again, with the
     /// same id.
-    pub async fn send(&self, seat: &str, delivery: &Delivery) -> Result<bool, Error> {
-        Ok(self.store_in(seat, None, delivery).await?.is_some())
-    }
-
-    /// As [`Inbox::send`]. Returns the announcement of a new delivery, for [`Inbox::arrivals`].
-    ///
-    /// # Errors
-    /// As [`Inbox::send`].
-    pub async fn store(&self, seat: &str, delivery: &Delivery) -> Result<Option<Announcement>, Error> {
-        self.store_in(seat, None, delivery).await
-    }
-
-    /// As [`Inbox::store`], in a conversation. [`Letter::conversation`] returns it.
-    ///
-    /// # Errors
-    /// As [`Inbox::send`].
-    pub async fn store_in(
+    pub async fn send(
         &self,
         seat: &str,
         conversation: Option<&ConversationKey>,
         delivery: &Delivery,
     ) -> Result<Option<Announcement>, Error> {
         operation::write(&self.bucket, async {
-            let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
-            Ok(self.add("send", conversation, &waiting, DEAD_LETTER_BYTES).await?.map(|new| new.of(&delivery.id)))
+            let waiting = Waiting::new(seat, conversation, delivery.clone());
+            let key = waiting.key()?;
+            let value = waiting.encode();
+            check_size(&self.bucket, &key, value.len() + DEAD_LETTER_BYTES)?;
+            Ok(self.create("send", &key, value).await?.map(|new| new.of(&delivery.id)))
         })
         .no_if(Option::is_none)
         .await
@@ -129,18 +110,6 @@ impl<S: Store> Inbox<S> {
     /// An empty or too long handle, before anything is sent. Unknown, also when one of them cannot be read.
     pub async fn waiting(&self, seat: &str, limit: usize) -> Result<Vec<Row<Waiting>>, Error> {
         operation::list(&self.bucket, async { Ok(self.oldest("waiting", &Waiting::of(seat)?, 0, limit).await?) }).await
-    }
-
-    /// As [`Inbox::waiting`], with their conversations.
-    ///
-    /// # Errors
-    /// As [`Inbox::waiting`].
-    pub async fn waiting_letters(&self, seat: &str, limit: usize) -> Result<Vec<Letter<Waiting>>, Error> {
-        operation::list(&self.bucket, async {
-            let found = self.oldest_values("waiting", &Waiting::of(seat)?, 0, limit).await?;
-            found.into_iter().map(|(key, row)| Ok(Letter::decode(&self.bucket, &key, row)?)).collect()
-        })
-        .await
     }
 
     /// How many deliveries wait for a seat, in one request. `None` for more than an index can name.
@@ -186,7 +155,7 @@ impl<S: Store> Inbox<S> {
     pub async fn seats_known(&self) -> Result<BTreeSet<String>, Unknown> {
         operation::list(
             &self.bucket,
-            self.seats("seats_known", [Waiting::filter(), DeadLetter::filter(), FailedTurns::filter()]),
+            self.seats("seats_known", [Waiting::filter(), DeadLetter::filter(), Failures::filter()]),
         )
         .await
     }
@@ -212,7 +181,7 @@ impl<S: Store> Inbox<S> {
     pub async fn clear(&self, seat: &str) -> Result<usize, Error> {
         operation::list(&self.bucket, async {
             let mut cleared = 0;
-            for filter in [Waiting::of(seat)?, DeadLetter::of(seat)?, Filter::only(&FailedTurns::key_of(seat)?)] {
+            for filter in [Waiting::of(seat)?, DeadLetter::of(seat)?, Filter::only(&Failures::key_of(seat)?)] {
                 cleared += self.purge_all(&filter).await?;
             }
             for filter in [entries_of(seat, None)?, Filter::only(&Head::key_of(seat)?)] {
@@ -248,23 +217,6 @@ impl<S: Store> Inbox<S> {
         .await
     }
 
-    /// Gives a delivery up: it becomes a dead letter. After an unknown, call it again. The dead letter is stored once, and
-    /// before the delivery leaves the inbox.
-    ///
-    /// # Errors
-    /// Unknown.
-    pub async fn give_up(&self, waiting: &Row<Waiting>, error: &str, at: Timestamp) -> Result<(), Error> {
-        operation::write(&self.bucket, async {
-            let Waiting { seat, delivery } = waiting.record.clone();
-            let error = cut(error, ERROR_BYTES_MAX).into_owned();
-            let conversation = self.conversation_of(waiting).await?;
-            self.add("give up", conversation.as_ref(), &DeadLetter { seat, delivery, error, given_up_at: at }, 0)
-                .await?;
-            self.remove(waiting).await
-        })
-        .await
-    }
-
     /// Every dead letter, by seat and id.
     ///
     /// # Errors
@@ -273,35 +225,12 @@ impl<S: Store> Inbox<S> {
         self.dead_letters.list().await
     }
 
-    /// Stores a webhook until it is verified.
-    ///
-    /// # Errors
-    /// An empty or too long name, or a body too large, before anything is sent. Unknown.
-    pub async fn receive(&self, hook: &Hook) -> Result<(), Error> {
-        let added = self.add("receive", None, hook, DEAD_LETTER_BYTES);
-        operation::write(&self.bucket, added).no_if(Option::is_none).await.map(drop)
-    }
-
     /// The oldest webhooks that were stored after the revision `after`, at most `limit`, in the order of their revisions.
     ///
     /// # Errors
     /// Unknown, also when one of them cannot be read.
     pub async fn hooks(&self, after: u64, limit: usize) -> Result<Vec<Row<Hook>>, Unknown> {
         operation::list(&self.bucket, self.oldest("hooks", &Hook::filter(), after, limit)).await
-    }
-
-    /// Creates a record that may grow by `room` bytes later. An existing one stays.
-    async fn add<R: Keyed>(
-        &self,
-        op: &'static str,
-        conversation: Option<&ConversationKey>,
-        record: &R,
-        room: usize,
-    ) -> Result<Option<Announcement>, Error> {
-        let key = record.key()?;
-        let value = wrap(conversation, record.encode());
-        check_size(&self.bucket, &key, value.len() + room)?;
-        self.create(op, &key, value).await
     }
 
     /// Returns the announcement of the record if it is new.
@@ -351,7 +280,7 @@ impl<S: Store> Inbox<S> {
     async fn read_in_parts(&self, filter: &Filter, index: &Index, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
         let keys: Vec<Key> = index.keys().collect();
         let mut found = Vec::new();
-        let add = |sum: u64, key: &Key| sum.checked_add(Posted::bytes_of(&key.segments().nth(2)?)?);
+        let add = |sum: u64, key: &Key| sum.checked_add(Hook::bytes_of(&key.segments().nth(2)?)?);
         let is_small = filter.as_str() == Hook::filter().as_str()
             && keys.iter().try_fold(0, add).is_some_and(|bytes| bytes <= (UNSIZED_AT_ONCE as u64) << 20);
         let parts = if is_small { 1 } else { PARTS_MAX };
@@ -403,6 +332,7 @@ impl<S: Store> Inbox<S> {
 #[cfg(test)]
 mod tests {
     use coordproto::listing::KEYS_MAX;
+    use jiff::Timestamp;
 
     use super::*;
     use crate::env::Env;
@@ -416,7 +346,10 @@ mod tests {
         let inbox = Inbox::open(&store, &settings).await.unwrap();
         for id in ["b", "a"] {
             let (id, from, text) = (id.to_owned(), String::new(), String::new());
-            assert_eq!(inbox.send("alpha", &Delivery { id, from, text, at: Timestamp::UNIX_EPOCH }).await, Ok(true));
+            assert!(matches!(
+                inbox.send("alpha", None, &Delivery { id, from, text, at: Timestamp::UNIX_EPOCH }).await,
+                Ok(Some(_))
+            ));
         }
         for n in 0..KEYS_MAX {
             let key = Waiting::key_of(("alpha", &n.to_string())).unwrap();
@@ -436,7 +369,7 @@ mod tests {
         let (text, at) = (String::new(), Timestamp::UNIX_EPOCH);
         for n in 0..50 {
             let delivery = Delivery { id: format!("m{}", 50 - n), from: String::new(), text: text.clone(), at };
-            assert_eq!(inbox.send("alpha", &delivery).await, Ok(true));
+            assert!(matches!(inbox.send("alpha", None, &delivery).await, Ok(Some(_))));
         }
         // A record that cannot be read would fail a listing of the whole queue.
         let last = Waiting::key_of(("alpha", "m0")).unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coordproto::answer::Cause;
 use coordproto::key::{Class, Key};
 use coordproto::record::channel::Channel;
-use coordproto::record::history::Remembered;
+use coordproto::record::history::History;
 use coordproto::record::keyed::Keyed;
 use engine::coordination::Options;
 use engine::env::Env;
@@ -183,7 +183,7 @@ async fn maintenance_of_few_channels_keeps_no_mirror() {
 async fn pages_of_conversations_share_one_index_and_show_later_conversations() {
     let (_, counted, fleet) = open().await;
     let add = async |key: String| {
-        fleet.histories().remembered().put(&Remembered::new("ada", Some(&key.parse().unwrap()))).await.unwrap();
+        fleet.histories().put(&History::new("ada", Some(&key.parse().unwrap()))).await.unwrap();
     };
     for number in 0..2000 {
         add(format!("k{number}")).await;

@@ -147,13 +147,13 @@ async fn slot_operation_counts_once_with_its_answer() {
     let _ = counts!(node, node.config().payload("r2"), "config no 1");
 
     let (message, brake) = (delivery(&node, "m1"), Brake::none("ada"));
-    let _ = counts!(node, node.inbox().offer("ada", &message), "inbox yes 1");
-    let _ = counts!(node, node.inbox().offer("ada", &message), "inbox no 1");
-    let _ = counts!(node, node.inbox().send("ada", &message), "inbox no 1");
+    let _ = counts!(node, node.inbox().offer("ada", None, &message), "inbox yes 1");
+    let _ = counts!(node, node.inbox().offer("ada", None, &message), "inbox no 1");
+    let _ = counts!(node, node.inbox().send("ada", None, &message), "inbox no 1");
     let (integration, id) = ("chat".to_owned(), "h1".to_owned());
-    let hook = Hook { integration, id, sender_id: None, signature: None, body: "{}".into(), at: now };
-    let _ = counts!(node, node.inbox().receive(&hook), "inbox yes 1");
-    let _ = counts!(node, node.inbox().receive(&hook), "inbox no 1");
+    let hook = Hook { integration, id, body: "{}".into(), at: now, ..Hook::default() };
+    let _ = counts!(node, node.inbox().offer_webhook(&hook, 0), "inbox yes 1");
+    let _ = counts!(node, node.inbox().offer_webhook(&hook, 0), "inbox no 1");
     let _ = counts!(node, node.brakes().set(&brake, 0), "changes yes 1");
     let _ = counts!(node, node.brakes().set(&brake, 0), "changes no 1");
     let _ = counts!(node, node.brakes().crashes(), "changes yes 1");
@@ -170,9 +170,9 @@ async fn conflict_inside_an_operation_is_not_its_answer() {
     let _ = counts!(node, node.objects().agree_backend("s3"), "objects yes 1");
     let _ = counts!(node, node.objects().agree_backend("disk"), "objects no 1");
 
-    let stale = node.inbox().failed_turns("ada").await.unwrap();
-    let _ = counts!(node, node.inbox().begin(&stale, "m1", 1), "inbox yes 1");
-    let _ = counts!(node, node.inbox().begin(&stale, "m1", 2), "inbox yes 1");
+    let stale = node.inbox().failures("ada").await.unwrap();
+    let _ = counts!(node, node.inbox().change_failures(&stale, |counts| counts.begin("m1", 1)), "inbox yes 1");
+    let _ = counts!(node, node.inbox().change_failures(&stale, |counts| counts.begin("m1", 2)), "inbox yes 1");
 
     faults.choose(|_| Fault::Delay(Duration::from_millis(1)));
     let now = node.now();

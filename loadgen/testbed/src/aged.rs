@@ -8,7 +8,7 @@ use std::time::Duration;
 use coordproto::key::Key;
 use coordproto::record::chain::{Chain, MessageId};
 use coordproto::record::channel::Channel;
-use coordproto::record::history::{Exchange, Remembered};
+use coordproto::record::history::{Exchange, History};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::window::{Windows, Zone};
 use engine::env::Env;
@@ -103,9 +103,9 @@ impl PastWork {
         };
         each(retained.asks, ask).await?;
         let converse = async |number| {
-            let mut record = Remembered::new(&seat(number), Some(&format!("aged{number}").parse()?));
-            record.history.push(Exchange { at, asked: "a question".to_owned(), replied: "x".repeat(REPLY_BYTES) });
-            Ok(store.histories().remembered().create(&record).await.map(drop)?)
+            let mut record = History::new(&seat(number), Some(&format!("aged{number}").parse()?));
+            record.exchanges.push(Exchange { at, asked: "a question".to_owned(), replied: "x".repeat(REPLY_BYTES) });
+            Ok(store.histories().create(&record).await.map(drop)?)
         };
         each(self.conversations, converse).await?;
         let windows = Windows::at(at, &Zone::parse("zone", "UTC")?)?;

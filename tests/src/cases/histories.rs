@@ -1,6 +1,6 @@
 //! The last exchanges of each seat, which the seat's next holder reads.
 
-use coordproto::record::history::{Exchange, History, Remembered};
+use coordproto::record::history::{Exchange, History};
 use coordproto::record::work::OpenWork;
 use coordproto::slot::HISTORIES;
 use engine::slots::conversations::Conversations;
@@ -19,37 +19,38 @@ async fn histories<S: Store, T: Store>(t: &Fixture<T>, store: &S) -> Histories<S
 
 /// The history that a holder with this token writes.
 fn history(token: u64, asked: &str) -> History {
-    let mut history = History { token, ..History::new("ada") };
-    history.push(Exchange { at: Timestamp::UNIX_EPOCH, asked: asked.to_owned(), replied: "yes".to_owned() });
+    let mut history = History::new("ada", None);
+    history.token = token;
+    history.exchanges.push(Exchange { at: Timestamp::UNIX_EPOCH, asked: asked.to_owned(), replied: "yes".to_owned() });
     history
 }
 
 /// A holder that lost its seat finds the newer holder's history, and replaces nothing.
 pub async fn history_of_an_earlier_holder_does_not_replace_a_newer_one<S: Store>(t: Fixture<S>) {
     let h = histories(&t, &t.store).await;
-    assert_eq!(h.get("ada").await.unwrap(), None);
+    assert_eq!(h.get(("ada", None)).await.unwrap(), None);
     let Change::Applied(first) = h.upsert(&history(1, "one"), 0).await.unwrap() else { panic!("it is the first") };
     let Change::Applied(second) = h.upsert(&history(2, "two"), first).await.unwrap() else { panic!("it was read") };
     let newer = Row { record: history(2, "two"), revision: second };
     for revision in [0, first] {
         assert_eq!(h.upsert(&history(1, "late"), revision).await.unwrap(), Change::Conflict(newer.clone()));
     }
-    assert_eq!(h.get("ada").await.unwrap(), Some(newer));
+    assert_eq!(h.get(("ada", None)).await.unwrap(), Some(newer));
 }
 
 /// Without a reply, or with an unreadable record, a history is unknown and never empty.
 pub async fn unread_history_is_unknown<S: Store>(t: Fixture<S>) {
     let f = histories(&t, &faulty(&t, Fault::DropRequest)).await;
-    settled(f.get("ada").await);
+    settled(f.get(("ada", None)).await);
     may_land(f.upsert(&history(1, "one"), 0).await);
     let h = histories(&t, &t.store).await;
-    assert_eq!(refused(h.get("").await), "handle");
+    assert_eq!(refused(h.get(("", None)).await), "handle");
     stored(&bucket(&t, &HISTORIES).await, "ada", "garbage").await;
-    undecodable(h.get("ada").await, "ada");
+    undecodable(h.get(("ada", None)).await, "ada");
 }
 
 async fn remember<S: Store>(h: &Histories<S>, seat: &str, key: &str) {
-    h.remembered().put(&Remembered::new(seat, Some(&key.parse().unwrap()))).await.unwrap();
+    h.put(&History::new(seat, Some(&key.parse().unwrap()))).await.unwrap();
 }
 
 /// The keys of a seat's conversations, read in pages of two.
@@ -79,7 +80,7 @@ pub async fn conversations_are_listed_by_pages_and_erased_at_all_seats<S: Store>
         assert_eq!(c.erase(&key.parse().unwrap()).await.unwrap(), seats);
     }
     assert_eq!(keys(&h, "bob").await, all[2..]);
-    assert_eq!((h.list().await.unwrap().len(), c.open_work().list().await.unwrap().len()), (1, 3));
+    assert_eq!((h.list().await.unwrap().len(), c.open_work().list().await.unwrap().len()), (1 + 2 * 3, 3));
     settled(histories(&t, &faulty(&t, Fault::DropRequest)).await.conversations("ada", "", 2).await);
 }
 
@@ -94,6 +95,6 @@ pub async fn conversations_above_their_limit_leave_by_their_last_use<S: Store>(t
     // A stale replica counts too few, and leaves the work to the next pass.
     crate::fixture::eventually(&t.env, "one leaves", || async { (h.trim(3).await.unwrap() == 1).then_some(()) }).await;
     assert_eq!(keys(&h, "ada").await, ["a", "c", "d"]);
-    assert_eq!(h.list().await.unwrap().len(), 1);
+    assert_eq!(h.list().await.unwrap().len(), 1 + 3);
     remember(&h, "ada", "b").await;
 }

@@ -1,5 +1,7 @@
 //! Journals, outcomes, and the reading of a long inbox.
 
+use std::collections::BTreeSet;
+
 use coordproto::record::delivery::Delivery;
 use coordproto::record::journal::{Entry, Head, Turn};
 use coordproto::record::outcome::{CallResult, End, Outcome};
@@ -51,20 +53,20 @@ pub async fn entry_is_created_once_and_removed_with_its_turn<S: Store>(t: Fixtur
     assert_eq!(i.clear("alpha").await, Ok(1), "the other turn's entry");
 }
 
-/// A dead letter keeps its outcome and its turn. The released reads still read both records.
+/// A dead letter keeps its outcome and its turn.
 pub async fn dead_letter_takes_its_turn_into_its_replay<S: Store>(t: Fixture<S>) {
     let (i, turn) = (inbox(&t).await, Turn::new(1, vec!["m".into()]));
-    assert_eq!(i.send("alpha", &delivery("m", 5)).await, Ok(true));
+    assert!(matches!(i.send("alpha", None, &delivery("m", 5)).await, Ok(Some(_))));
     let waiting = i.delivery("alpha", "m").await.expect("a definite answer").expect("it waits");
     let mut outcome = Outcome::new(End::DeadLetter, Timestamp::UNIX_EPOCH);
     (outcome.error, outcome.tokens) = (Some("it broke".into()), Some(7));
-    assert_eq!(i.give_up_turn(&waiting.row, &outcome, Some(&turn)).await, Ok(()));
+    assert_eq!(i.give_up(&waiting, &outcome, Some(&turn)).await, Ok(()));
     let dead = i.dead_letter("alpha", "m").await.expect("a definite answer").expect("it is dead");
-    assert_eq!((i.dead_letters().await, i.dead_ids("alpha").await), (Ok(vec![dead.row.clone()]), Ok(vec!["m".into()])));
-    assert_eq!(dead.into_outcome(), outcome);
+    assert_eq!((i.dead_letters().await, i.dead_ids("alpha").await), (Ok(vec![dead.clone()]), Ok(vec!["m".into()])));
+    assert_eq!(dead.record.into_outcome(), outcome);
     assert_eq!(i.replay("alpha", "m").await, Ok(true));
     let again = i.delivery("alpha", "m").await.expect("a definite answer").expect("it waits");
-    assert_eq!((again.turn, i.waiting("alpha", 9).await), (Some(turn), Ok(vec![again.row])));
+    assert_eq!((again.record.turn.clone(), i.waiting("alpha", 9).await), (Some(turn), Ok(vec![again])));
     assert_eq!(i.dead_ids("alpha").await, Ok(vec![]));
 }
 
@@ -85,20 +87,20 @@ pub async fn long_inbox_is_read_in_order_and_within_its_bytes<S: Store>(t: Fixtu
     let i = inbox(&t).await;
     let mut ids: Vec<String> = (0..20).rev().map(|n| format!("m.{n}")).collect();
     for (nth, id) in ids.iter().enumerate() {
-        assert_eq!(i.send("alpha", &delivery(id, if nth == 2 { 5000 } else { 10 })).await, Ok(true));
+        assert!(matches!(i.send("alpha", None, &delivery(id, if nth == 2 { 5000 } else { 10 })).await, Ok(Some(_))));
     }
     assert_eq!(i.waiting_ids("alpha").await.as_ref(), Ok(&ids));
     let (mut backlog, mut turns) = (Backlog::default(), Vec::new());
     for _ in 0..100 {
-        let front = i.front("alpha", &mut backlog, 4, 1000).await.expect("a definite answer");
+        let front = i.front("alpha", &BTreeSet::new(), &mut backlog, 4, 1000).await.expect("a definite answer");
         if turns.is_empty() {
             let dropped = i.delivery("alpha", &ids.remove(10)).await.expect("a definite answer").expect("it waits");
-            assert_eq!(i.remove(&dropped.row).await, Ok(()));
+            assert_eq!(i.remove(&dropped).await, Ok(()));
         }
-        turns.push(front.letters.iter().map(|letter| letter.row.record.delivery.id.clone()).collect::<Vec<_>>());
+        turns.push(front.letters.iter().map(|letter| letter.record.delivery.id.clone()).collect::<Vec<_>>());
         for letter in &front.letters {
-            assert_eq!(i.remove(&letter.row).await, Ok(()));
-            backlog.forget(&letter.row.record.delivery.id);
+            assert_eq!(i.remove(letter).await, Ok(()));
+            backlog.forget(&letter.record.delivery.id);
         }
         if front.is_all {
             break;
@@ -113,11 +115,12 @@ pub async fn long_inbox_is_read_in_order_and_within_its_bytes<S: Store>(t: Fixtu
 pub async fn ids_are_complete_after_a_scan_that_stops<S: Store>(t: Fixture<S>) {
     let (i, ids) = (inbox(&t).await, ["c", "b", "a"].map(str::to_owned));
     for id in &ids {
-        assert_eq!(i.send("alpha", &delivery(id, 1)).await, Ok(true));
+        assert!(matches!(i.send("alpha", None, &delivery(id, 1)).await, Ok(Some(_))));
     }
     let silent = failing_at(&t, Verb::KeyScan, Fault::Silent(1));
     let silent = Inbox::open(&silent, &t.settings()).await.expect("the bucket opens");
     assert_eq!(silent.waiting_ids("alpha").await, Ok(ids.to_vec()));
-    let front = silent.front("alpha", &mut Backlog::default(), 2, 1000).await.expect("a definite answer");
-    assert_eq!((&*front.letters[0].row.record.delivery.id, front.is_all), ("c", false));
+    let front =
+        silent.front("alpha", &BTreeSet::new(), &mut Backlog::default(), 2, 1000).await.expect("a definite answer");
+    assert_eq!((&*front.letters[0].record.delivery.id, front.is_all), ("c", false));
 }

@@ -402,7 +402,7 @@ impl Fleet {
             (
                 &slot::HISTORIES,
                 Box::pin(async {
-                    unknown(self.histories.get("alpha").await);
+                    unknown(self.histories.get(("alpha", None)).await);
                     Way::Unknown
                 }),
             ),

@@ -14,6 +14,7 @@ use coordproto::record::follow::Thread;
 use coordproto::record::integration::Integration;
 use coordproto::record::mailbox::Mailbox;
 use coordproto::record::objects::CollectionRecord;
+use coordproto::record::outcome::Outcome;
 use coordproto::record::position::{Admission, Floor, Hold, Maintenance, MaintenanceAck, NodePosition};
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::record::sandbox_run::SandboxRun;
@@ -400,10 +401,10 @@ async fn inbox(counted: &mut Counted, store: &Nats, settings: &Settings) {
     let inbox = Inbox::open(store, settings).await.unwrap();
     let ledger = Ledger::open(store, settings).await.unwrap();
     let message = |id: &str| Message { id: id.into(), from: "operator:ada".into(), text: "hello".into(), at: at() };
-    assert_eq!(counted.of("send", inbox.send("alpha", &message("x0"))).await, Ok(true));
-    assert_eq!(counted.of("send again", inbox.send("alpha", &message("x0"))).await, Ok(false));
+    assert!(matches!(counted.of("send", inbox.send("alpha", None, &message("x0"))).await, Ok(Some(_))));
+    assert_eq!(counted.of("send again", inbox.send("alpha", None, &message("x0"))).await, Ok(None));
     for name in names().skip(1) {
-        assert_eq!(inbox.send("alpha", &message(&name)).await, Ok(true));
+        assert!(matches!(inbox.send("alpha", None, &message(&name)).await, Ok(Some(_))));
     }
     let rows = counted.least("read 10", async || inbox.waiting("alpha", LISTED).await).await.unwrap();
     assert_eq!(rows.len(), LISTED);
@@ -412,20 +413,23 @@ async fn inbox(counted: &mut Counted, store: &Nats, settings: &Settings) {
         counted.least("which seats have deliveries", async || inbox.seats_waiting().await).await.unwrap().len(),
         1
     );
-    let none = counted.of("read the failed turns", inbox.failed_turns("alpha")).await.unwrap();
-    let begun = counted.of("count a turn", inbox.begin(&none, "x0", 1)).await.unwrap();
-    counted.of("take a deferred turn back", inbox.spare(&begun, 1)).await.unwrap();
+    let none = counted.of("read the failed turns", inbox.failures("alpha")).await.unwrap();
+    let begun = counted.of("count a turn", inbox.change_failures(&none, |counts| counts.begin("x0", 1))).await.unwrap();
+    counted.of("take a deferred turn back", inbox.change_failures(&begun, |counts| counts.spare(1))).await.unwrap();
     counted.of("remove", inbox.remove(&rows[1])).await.unwrap();
-    counted.of("move to the dead letters", inbox.give_up(&rows[0], "it broke", at())).await.unwrap();
+    counted
+        .of("move to the dead letters", inbox.give_up(&rows[0], &Outcome::dead_letter("it broke", at()), None))
+        .await
+        .unwrap();
     assert_eq!(counted.least("list a dead letter", async || inbox.dead_letters().await).await.unwrap().len(), 1);
     assert_eq!(counted.of("replay", inbox.replay("alpha", "x0")).await, Ok(true));
 
-    let first_turn = inbox.failed_turns("gamma").await.unwrap();
+    let first_turn = inbox.failures("gamma").await.unwrap();
     let whole = async {
-        assert_eq!(inbox.send("gamma", &message("x0")).await, Ok(true));
+        assert!(matches!(inbox.send("gamma", None, &message("x0")).await, Ok(Some(_))));
         let rows = inbox.waiting("gamma", LISTED).await.unwrap();
         assert!(!ledger.worked("gamma", &["x0"]).await.unwrap().contains("x0"));
-        inbox.begin(&first_turn, "x0", 1).await.unwrap();
+        inbox.change_failures(&first_turn, |counts| counts.begin("x0", 1)).await.unwrap();
         assert_eq!(ledger.record("gamma", "x0", "done", at()).await, Ok(true));
         inbox.remove(&rows[0]).await.unwrap();
     };

@@ -42,9 +42,6 @@ const LOADGEN: [&[&str]; 8] =
 /// Only tests compile it, and the seams that lead to it.
 const SIMULATION: &str = "engine/node/src/sim/";
 
-/// Keeps the released paths of modules that are in a higher layer.
-const RELEASED_PATHS: &str = "engine/node/src/inbox/released.rs";
-
 /// The product's files in a package, with their paths below `src`, and without their comments and unit tests.
 fn sources(root: &str) -> Vec<(String, String)> {
     let source = |file: tree::File| {
@@ -55,7 +52,7 @@ fn sources(root: &str) -> Vec<(String, String)> {
             || file.path.starts_with(SIMULATION);
         let code = file.text.split("#[cfg(test)]\nmod tests {").next()?;
         let code = code.lines().map(str::trim).filter(|line| !line.starts_with("//"));
-        (!is_test && file.path != RELEASED_PATHS).then(|| (path.to_owned(), code.collect()))
+        (!is_test).then(|| (path.to_owned(), code.collect()))
     };
     tree::files(&[".rs"]).into_iter().filter_map(source).collect()
 }

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::Posted;
+use super::Hook;
 use crate::listing::{Index, StreamState};
 
 /// The most records in the bucket. Dead letters, journals, unverified webhooks and each seat's own records count too.
@@ -132,7 +132,7 @@ impl Backlog {
         for key in index.keys() {
             let mut segments = key.segments().skip(1);
             let (Some(integration), Some(id)) = (segments.next(), segments.next()) else { continue };
-            let bytes = Posted::bytes_of(&id).unwrap_or(UNSIZED_BYTES);
+            let bytes = Hook::bytes_of(&id).unwrap_or(UNSIZED_BYTES);
             backlog.hooks.add(bytes);
             backlog.integrations.entry(integration).or_default().add(bytes);
         }
@@ -192,7 +192,7 @@ mod tests {
     fn hooks(each: &[(&str, u64, &str)]) -> Backlog {
         let mut keys = Vec::new();
         for (name, count, end) in each {
-            keys.extend((0..*count).map(|n| Posted::key_of((name, &format!("hook-{n}{end}"))).unwrap()));
+            keys.extend((0..*count).map(|n| Hook::key_of((name, &format!("hook-{n}{end}"))).unwrap()));
         }
         let stream = stream(keys.len() as u64);
         Backlog::of_hooks(&Index::of_keys(keys, stream))

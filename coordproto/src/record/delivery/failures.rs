@@ -1,22 +1,24 @@
-//! The failed attempts of all conversations of a seat, in the record of [`FailedTurns`]. Tests: in this file.
+//! The failed attempts of all conversations of a seat. Tests: in this file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::FailedTurns;
 use crate::answer::BadArgument;
-use crate::key::{Filter, Key};
-use crate::record::keyed::Keyed;
-use crate::slot::Slot;
+use crate::key::{Class, Filter, Key};
+use crate::record::keyed::{Keyed, key_of};
+use crate::slot::{INBOX, Slot};
 
 /// The numbers of a seat's failed and running attempts, by their first delivery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Failures {
-    /// Those of the delivery that began last. An older release keeps only these.
-    #[serde(flatten)]
-    last: FailedTurns,
+    seat: String,
+    /// The delivery that began last.
+    first: String,
+    /// The numbers of its attempts. A process that dies in its turn leaves the number here.
+    turns: BTreeSet<u64>,
+    /// Those of the other deliveries.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     others: BTreeMap<String, BTreeSet<u64>>,
 }
@@ -24,59 +26,59 @@ pub struct Failures {
 impl Failures {
     /// The record of a seat without an attempt.
     pub fn none(seat: &str) -> Failures {
-        Failures { last: FailedTurns::none(seat), others: BTreeMap::new() }
+        Failures { seat: seat.to_owned(), first: String::new(), turns: BTreeSet::new(), others: BTreeMap::new() }
     }
 
     /// The first deliveries that it names.
     pub fn deliveries(&self) -> impl Iterator<Item = &str> {
-        self.others.keys().chain([&self.last.first]).map(String::as_str)
+        self.others.keys().chain([&self.first]).map(String::as_str)
     }
 
     /// How many attempts with this first delivery are counted.
     pub fn with(&self, first: &str) -> usize {
-        self.others.get(first).map_or_else(|| self.last.with(first), BTreeSet::len)
+        if self.first == first { self.turns.len() } else { self.others.get(first).map_or(0, BTreeSet::len) }
     }
 
     /// Counts an attempt. The same number counts once.
     pub fn begin(&mut self, first: &str, number: u64) {
-        if self.last.first != first {
-            let turns = std::mem::replace(&mut self.last.turns, self.others.remove(first).unwrap_or_default());
-            let before = std::mem::replace(&mut self.last.first, first.to_owned());
+        if self.first != first {
+            let turns = std::mem::replace(&mut self.turns, self.others.remove(first).unwrap_or_default());
+            let before = std::mem::replace(&mut self.first, first.to_owned());
             self.others.extend((!turns.is_empty()).then_some((before, turns)));
         }
-        self.last.turns.insert(number);
+        self.turns.insert(number);
     }
 
     /// Takes back the count of an attempt.
     pub fn spare(&mut self, number: u64) {
-        self.last.turns.remove(&number);
+        self.turns.remove(&number);
         self.others.retain(|_, turns| !turns.remove(&number) || !turns.is_empty());
     }
 
     /// Drops the counts of a delivery.
     pub fn forget(&mut self, first: &str) {
         self.others.remove(first);
-        if self.last.first == first {
-            self.last.turns.clear();
+        if self.first == first {
+            self.turns.clear();
         }
     }
 }
 
 impl Keyed for Failures {
-    const SLOT: &'static Slot = FailedTurns::SLOT;
+    const SLOT: &'static Slot = &INBOX;
 
     type Name<'a> = &'a str;
 
     fn name(&self) -> &str {
-        self.last.name()
+        &self.seat
     }
 
     fn key_of(seat: &str) -> Result<Key, BadArgument> {
-        FailedTurns::key_of(seat)
+        key_of(&[("class", "failed"), ("seat", seat)])
     }
 
     fn filter() -> Filter {
-        FailedTurns::filter()
+        Class::parse("failed").expect("it is made of literal bytes").filter()
     }
 }
 
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_delivery_keeps_its_count_beside_the_released_fields() {
+    fn each_delivery_keeps_its_count_and_the_record_its_wire_shape() {
         let mut failures = Failures::none("ada");
         for (first, number) in [("a", 1), ("b", 2), ("c", 3), ("a", 4), ("a", 4)] {
             failures.begin(first, number);

@@ -17,14 +17,13 @@ pub struct Head {
     pub seat: String,
     /// The fencing token of the holder that wrote it.
     pub token: u64,
-    /// A turn that has not ended. [`Head::turns`] has those of all conversations.
-    pub turn: Option<Turn>,
-    /// The id of a turn that just ended. Its entries are left if its node died then. [`Head::all_ended`] has all.
-    pub ended: Option<String>,
-    more_turns: Vec<Turn>,
-    more_ended: Vec<String>,
+    /// The turns that have not ended.
+    pub turns: Vec<Turn>,
+    /// The ids of the turns that just ended. Their entries are left if their node died then.
+    pub ended: Vec<String>,
 }
 
+/// The head as the store has it.
 #[derive(Serialize, Deserialize)]
 struct Stored {
     seat: String,
@@ -35,7 +34,7 @@ struct Stored {
     more_ended: Vec<String>,
 }
 
-/// An older release would drop a new field, and repeat the calls of its turns. It cannot read a list here, so it waits.
+/// The record has an only turn without a list around it.
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum StoredTurns {
@@ -44,61 +43,47 @@ enum StoredTurns {
 }
 
 impl From<Head> for Stored {
-    fn from(Head { seat, token, turn, ended, more_turns, more_ended }: Head) -> Stored {
-        let turn = match more_turns.is_empty() {
-            true => turn.map(StoredTurns::One),
-            false => Some(StoredTurns::Several(turn.into_iter().chain(more_turns).collect())),
-        };
-        Stored { seat, token, turn, ended, more_ended }
+    fn from(Head { seat, token, mut turns, ended }: Head) -> Stored {
+        let turn = if turns.len() > 1 { Some(StoredTurns::Several(turns)) } else { turns.pop().map(StoredTurns::One) };
+        let mut ended = ended.into_iter();
+        Stored { seat, token, turn, ended: ended.next(), more_ended: ended.collect() }
     }
 }
 
 impl From<Stored> for Head {
     fn from(Stored { seat, token, turn, ended, more_ended }: Stored) -> Head {
-        let (turn, more_turns) = match turn {
-            None => (None, Vec::new()),
-            Some(StoredTurns::One(turn)) => (Some(turn), Vec::new()),
-            Some(StoredTurns::Several(turns)) => first_and_more(turns.into_iter()),
+        let turns = match turn {
+            None => Vec::new(),
+            Some(StoredTurns::One(turn)) => vec![turn],
+            Some(StoredTurns::Several(turns)) => turns,
         };
-        Head { seat, token, turn, ended, more_turns, more_ended }
+        Head { seat, token, turns, ended: ended.into_iter().chain(more_ended).collect() }
     }
-}
-
-fn first_and_more<T>(mut all: impl Iterator<Item = T>) -> (Option<T>, Vec<T>) {
-    (all.next(), all.collect())
 }
 
 impl Head {
     /// The head that a holder writes.
     pub fn new(seat: &str, token: u64, turn: Option<Turn>) -> Head {
-        Head { seat: seat.to_owned(), token, turn, ended: None, more_turns: Vec::new(), more_ended: Vec::new() }
-    }
-
-    /// The turns that have not ended.
-    pub fn turns(&self) -> impl Iterator<Item = &Turn> {
-        self.turn.iter().chain(&self.more_turns)
+        Head { seat: seat.to_owned(), token, turns: Vec::from_iter(turn), ended: Vec::new() }
     }
 
     /// The open turn that works a delivery.
     pub fn turn_with(&self, delivery: &str) -> Option<&Turn> {
-        self.turns().find(|turn| turn.deliveries.iter().any(|id| id == delivery))
+        self.turns.iter().find(|turn| turn.deliveries.iter().any(|id| id == delivery))
     }
 
     /// Adds, replaces or removes the turn with this id.
     pub fn set_turn(&mut self, id: &str, turn: Option<Turn>) {
-        let all = self.turn.take().into_iter().chain(std::mem::take(&mut self.more_turns));
-        (self.turn, self.more_turns) = first_and_more(all.filter(|other| other.id != id).chain(turn));
-    }
-
-    /// The ids of the ended turns whose entries may be left.
-    pub fn all_ended(&self) -> impl Iterator<Item = &String> {
-        self.ended.iter().chain(&self.more_ended)
+        self.turns.retain(|other| other.id != id);
+        self.turns.extend(turn);
     }
 
     /// Says whether the entries of an ended turn may be left.
     pub fn set_ended(&mut self, id: &str, has_entries: bool) {
-        let others = self.all_ended().filter(|other| *other != id).cloned();
-        (self.ended, self.more_ended) = first_and_more(others.chain(has_entries.then(|| id.to_owned())));
+        self.ended.retain(|other| other != id);
+        if has_entries {
+            self.ended.push(id.to_owned());
+        }
     }
 }
 
@@ -122,19 +107,25 @@ impl Keyed for Head {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
-    fn released_decoder_refuses_a_head_only_while_it_has_several_turns() {
+    fn stored_head_has_lists_only_for_several_turns() {
         let [one, two] = [1, 2].map(|number| Turn::new(number, vec![format!("m{number}")]));
-        let released = |head: &Head| Option::<Turn>::deserialize(&serde_json::to_value(head).unwrap()["turn"]);
         let mut head = Head::new("ada", 1, Some(one.clone()));
         head.set_turn(&two.id, Some(two.clone()));
-        ["x", "y"].into_iter().for_each(|id| head.set_ended(id, true));
+        head.set_ended("x", true);
+        head.set_ended("y", true);
+        assert_eq!(
+            json!(head),
+            json!({"seat": "ada", "token": 1, "turn": [one, two], "ended": "x", "more_ended": ["y"]})
+        );
         assert_eq!(Head::decode(&head.key().unwrap(), &head.encode()).as_ref(), Ok(&head));
-        assert!(released(&head).is_err() && head.turn_with("m2") == Some(&two));
+        assert_eq!(head.turn_with("m2"), Some(&two));
         head.set_turn(&one.id, None);
         head.set_ended("x", false);
-        assert_eq!((released(&head).unwrap(), head.ended.as_deref()), (Some(two), Some("y")));
+        assert_eq!(json!(head), json!({"seat": "ada", "token": 1, "turn": two, "ended": "y"}));
     }
 }

@@ -38,14 +38,14 @@ async fn expire(env: &Env, plane: &Plane, overdue: &Overdue) -> Result<(), Error
     let seat = &*overdue.seat;
     let id = &*overdue.id;
     let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
-    let Some(dead) = dead.filter(|dead| dead.row.revision == overdue.revision) else { return Ok(()) };
+    let Some(dead) = dead.filter(|dead| dead.revision == overdue.revision) else { return Ok(()) };
     // The outcome `dropped` would keep a replay, or a new delivery with this id, from its turn.
     if on!(plane, store => election::by_quorum(store.inbox().delivery(seat, id)).await)?.is_some() {
         return Ok(());
     }
-    let turn = dead.turn.clone();
-    let error = dead.row.record.error.clone();
-    let mut outcome = dead.into_outcome();
+    let turn = dead.record.turn.clone();
+    let error = dead.record.error.clone();
+    let mut outcome = dead.record.into_outcome();
     outcome.end = End::Dropped;
     outcome.at = env.wall();
     outcome.set_error(&format!("it expired after {} days as a dead letter: {error}", KEPT_FOR.as_secs() / 86_400));

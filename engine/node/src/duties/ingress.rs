@@ -14,7 +14,7 @@ use coordproto::answer::Error;
 use coordproto::company::Company;
 use coordproto::posture::gate::Work;
 use coordproto::record::delivery::dropped::Tally;
-use coordproto::record::delivery::{Delivery, Hook, Posted};
+use coordproto::record::delivery::{Delivery, Hook};
 use engine::backoff::Backoff;
 use engine::election;
 use engine::env::Env;
@@ -50,7 +50,7 @@ const DROPPED: &str = "dropped_webhooks";
 
 /// A webhook whose signature is right.
 struct Verified<'a> {
-    row: &'a Row<Posted>,
+    row: &'a Row<Hook>,
     seat: &'a str,
     /// Its body as text.
     text: String,
@@ -71,7 +71,7 @@ impl Verified<'_> {
 }
 
 /// Verifies the fleet's webhooks while this node may, and no other one does.
-pub(crate) async fn run(parts: &Parts) {
+pub async fn run(parts: &Parts) {
     DUTY.take(parts, || verify(parts)).await;
 }
 
@@ -123,7 +123,7 @@ async fn verify(parts: &Parts) {
 
 /// Handles the oldest webhooks after a revision. Returns the revision of the last one. `None`: the queue is empty.
 async fn pass(parts: &Parts, tally: &Mutex<Tally>, after: u64) -> Result<Option<u64>, Error> {
-    let hooks = on!(&parts.plane, store => store.inbox().posted(after, HOOKS_MAX).await)?;
+    let hooks = on!(&parts.plane, store => store.inbox().hooks(after, HOOKS_MAX).await)?;
     let Some(applied) = parts.runtime.current() else { return Ok(None) };
     for rows in hooks.chunks(HOOKS_TOGETHER) {
         handle(parts, tally, &applied, rows).await?;
@@ -134,7 +134,7 @@ async fn pass(parts: &Parts, tally: &Mutex<Tally>, after: u64) -> Result<Option<
 /// Handles some webhooks. Those that only a newer company can verify stay.
 ///
 /// Each step sends its requests together, in the order of the webhooks. After a lost request, a later webhook may come first.
-async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[Row<Posted>]) -> Result<(), Error> {
+async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[Row<Hook>]) -> Result<(), Error> {
     let Parts { env, plane, local, .. } = parts;
     let now = plane.time(env);
     let mut done = Vec::new();
@@ -150,12 +150,12 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
         // A newer company may have another secret, also before this node hears of it.
         match is_current(plane, applied).await {
             Ok(true) => done.extend(refused.into_iter().map(|(row, why)| {
-                let integration = &row.record.hook.integration;
+                let integration = &row.record.integration;
                 let is_known = applied.company.integrations.contains_key(integration);
                 WEBHOOKS_REFUSED.add(&[if is_known { "signature" } else { "unknown_integration" }], 1);
                 tracing::warn!(integration, why, "webhook_dropped");
                 if is_known {
-                    tally.lock().add(integration, row.record.hook.at, &why);
+                    tally.lock().add(integration, row.record.at, &why);
                 }
                 row
             })),
@@ -168,7 +168,7 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
         let row = one.row;
         let seat = one.seat;
-        let hook = &one.row.record.hook;
+        let hook = &one.row.record;
         let mut filtered = None;
         let reason = match valid(hook, is_first)? {
             Some(true) if one.filtered.is_some() => {
@@ -189,7 +189,7 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
         }
         let skipped = reason.map(|reason| {
             let delivery = row.record.delivery_id();
-            let from = sender(&row.record.hook);
+            let from = sender(&row.record);
             TriggerSkipped { seat: seat.to_owned(), delivery, from, reason }
         });
         Ok::<_, Error>((row, skipped))
@@ -223,10 +223,10 @@ fn valid(hook: &Hook, step: Result<bool, Error>) -> Result<Option<bool>, Error> 
 }
 
 /// Verifies a webhook, or says why no seat gets it.
-fn check<'a>(applied: &'a Applied, row: &'a Row<Posted>) -> Result<Verified<'a>, String> {
+fn check<'a>(applied: &'a Applied, row: &'a Row<Hook>) -> Result<Verified<'a>, String> {
     let sent = match &row.record.body_base64 {
         Some(digits) => Cow::Owned(base64_simd::STANDARD.decode_to_vec(digits).map_err(|_| "its body is damaged")?),
-        None => Cow::Borrowed(row.record.hook.body.as_bytes()),
+        None => Cow::Borrowed(row.record.body.as_bytes()),
     };
     let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
     let seat = recipient(applied, &row.record, &body)?;
@@ -244,9 +244,9 @@ async fn deliver(
     company: &Company,
     Verified { row, seat, text, .. }: Verified<'_>,
 ) -> Result<bool, Error> {
-    let Posted { hook, event, .. } = &row.record;
+    let hook = &row.record;
     let conversation = conversation::of(company, &row.record, &text);
-    let text = match event {
+    let text = match &hook.event {
         Some(event) => format!("Event: {event}\n{text}"),
         None => text,
     };

@@ -6,7 +6,7 @@ pub(crate) mod backups;
 mod departed;
 pub(crate) mod expiry;
 pub(crate) mod gauges;
-pub(crate) mod ingress;
+pub mod ingress;
 pub(crate) mod integrations;
 pub(crate) mod maintenance;
 mod parts;
@@ -18,7 +18,7 @@ use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 
 use self::parts::Duty;
-pub(crate) use self::parts::Parts;
+pub use self::parts::Parts;
 use crate::plane::Plane;
 use crate::runtime::Applied;
 use crate::support::race::unless;

@@ -24,7 +24,7 @@ use crate::support::race::unless;
 
 /// The arguments of a duty.
 #[derive(Clone)]
-pub(crate) struct Parts {
+pub struct Parts {
     pub(crate) env: Env,
     pub(crate) node: String,
     pub(crate) plane: Plane,
@@ -45,7 +45,7 @@ pub(crate) struct Parts {
 
 impl Parts {
     /// The parts of a control plane, and what stops them. No API shows their faults and sources yet.
-    pub(crate) fn of(control: &Control) -> (Parts, watch::Sender<()>) {
+    pub fn of(control: &Control) -> (Parts, watch::Sender<()>) {
         let Dependencies { env, plane, local, keyring, runtime } = control.deps().clone();
         let node = control.node().to_owned();
         let posture = control.watch();

@@ -62,7 +62,7 @@ pub(super) async fn read(
     let (front, beside, room_under) = join3(front, beside, room).await;
     let Some(front) = front? else { return Ok(None) };
     // A delivery without its announcement may be later than those answers.
-    let is_only = matches!(&*front.letters, [letter] if Some(&letter.row.record.delivery.id) == only.as_ref());
+    let is_only = matches!(&*front.letters, [letter] if Some(&letter.record.delivery.id) == only.as_ref());
     let (worked, is_unpaused) =
         match beside.filter(|_| is_only && shared.env.now().since(asked) < plane.allow(ANSWERED_WITHIN, 2)) {
             Some((Ok(worked), pause)) => (Some(worked), matches!(pause, Ok(Dispatch::Deliver))),

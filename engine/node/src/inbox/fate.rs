@@ -29,12 +29,12 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
     let (waiting, dead) = election::confirm_absence(read).await?.unwrap_or_default();
     let (parked, is_dead) = match (&waiting, &dead) {
         (None, None) => return Ok(false),
-        (_, Some(dead)) => (dead.turn.clone(), true),
-        (Some(waiting), None) => (waiting.turn.clone(), false),
+        (_, Some(dead)) => (dead.record.turn.clone(), true),
+        (Some(waiting), None) => (waiting.record.turn.clone(), false),
     };
     let open = open_turn(plane, seat, id).await?;
     let mut outcome = match (&open, dead, &parked) {
-        (None, Some(dead), _) => dead.into_outcome(),
+        (None, Some(dead), _) => dead.record.into_outcome(),
         (Some(turn), ..) | (None, None, Some(turn)) => {
             let entries = on!(plane, store => store.inbox().entries(seat, &turn.id).await)?;
             journal::outcome(Some(turn), &entries, End::Dropped, env.wall())
@@ -44,7 +44,7 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
     outcome.end = End::Dropped;
     outcome.at = env.wall();
     // An erasure finds the outcome by its key.
-    outcome.conversation = outcome.conversation.or_else(|| waiting.as_ref()?.conversation.clone());
+    outcome.conversation = outcome.conversation.or_else(|| waiting.as_ref()?.record.conversation.clone());
     outcome.set_error(&format!("{by} dropped it"));
     // The outcome goes first: it keeps every later attempt away, also after a replay at this moment.
     on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;
@@ -55,8 +55,8 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
         on!(plane, store => store.inbox().delete_dead_letter(seat, id).await)?;
     }
     if let Some(waiting) = waiting {
-        channels::settle(env, plane, seat, &waiting.row.record.delivery, None).await?;
-        on!(plane, store => store.inbox().remove(&waiting.row).await)?;
+        channels::settle(env, plane, seat, &waiting.record.delivery, None).await?;
+        on!(plane, store => store.inbox().remove(&waiting).await)?;
         announce(plane, &subject(seat), None).await;
     }
     Ok(true)
@@ -97,13 +97,13 @@ pub(crate) async fn erase_all(env: &Env, plane: &Plane, key: &ConversationKey) -
 /// Unlike a drop, it sends no answer to an asker, whose turn would begin a new history.
 async fn erase_one(env: &Env, plane: &Plane, key: &ConversationKey, seat: &str, id: &str) -> Result<bool, Error> {
     let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?;
-    let waiting = waiting.filter(|letter| letter.conversation.as_ref() == Some(key));
+    let waiting = waiting.filter(|letter| letter.record.conversation.as_ref() == Some(key));
     let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
-    let dead = dead.filter(|letter| letter.conversation.as_ref() == Some(key));
+    let dead = dead.filter(|letter| letter.record.conversation.as_ref() == Some(key));
     let (delivery, parked) = match (&waiting, &dead) {
         (None, None) => return Ok(false),
-        (_, Some(dead)) => (&dead.row.record.delivery, dead.turn.clone()),
-        (Some(waiting), None) => (&waiting.row.record.delivery, waiting.turn.clone()),
+        (_, Some(dead)) => (&dead.record.delivery, dead.record.turn.clone()),
+        (Some(waiting), None) => (&waiting.record.delivery, waiting.record.turn.clone()),
     };
     channels::close_chain(env, plane, delivery).await?;
     // A running turn cannot replace this outcome.
@@ -115,7 +115,7 @@ async fn erase_one(env: &Env, plane: &Plane, key: &ConversationKey, seat: &str, 
         on!(plane, store => store.inbox().delete_dead_letter(seat, id).await)?;
     }
     if let Some(waiting) = waiting {
-        on!(plane, store => store.inbox().remove(&waiting.row).await)?;
+        on!(plane, store => store.inbox().remove(&waiting).await)?;
         announce(plane, &subject(seat), None).await;
     }
     Ok(true)
@@ -127,7 +127,7 @@ pub(super) async fn conclude(plane: &Plane, seat: &str, id: &str, outcome: &Outc
     let Some(key) = outcome.conversation.as_ref().filter(|_| !is_stored) else { return Ok(()) };
     Box::pin(async {
         if is_erased(plane, seat, id).await? {
-            on!(plane, store => store.histories().remembered().delete_current((seat, Some(key))).await)?;
+            on!(plane, store => store.histories().delete_current((seat, Some(key))).await)?;
         }
         Ok(())
     })

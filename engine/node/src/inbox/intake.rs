@@ -91,7 +91,7 @@ pub(crate) async fn message(
     delivery: &Delivery,
 ) -> Result<(), Refusal> {
     channels::check_id(plane, &delivery.id).await.map_err(Refusal::Store).inspect_err(Refusal::count)?;
-    let offered = on!(plane, store => store.inbox().offer_in(seat, conversation, delivery).await);
+    let offered = on!(plane, store => store.inbox().offer(seat, conversation, delivery).await);
     let announcement = stored(offered).inspect_err(Refusal::count)?;
     let is_new = announcement.is_some();
     announce(plane, &subject(seat), announcement).await;
@@ -107,7 +107,7 @@ pub(crate) async fn check_own_id(plane: &Plane, seat: &str, key: &ConversationKe
         return Ok(());
     }
     // A delivery leaves the inbox after its outcome is stored, so this order finds it.
-    let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?.map(|letter| letter.conversation);
+    let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?.map(|letter| letter.record.conversation);
     let ended =
         on!(plane, store => store.ledger().outcome(seat, id).await)?.filter(|outcome| outcome.end != End::Dropped);
     if waiting.into_iter().chain(ended.map(|outcome| outcome.conversation)).all(|first| first.as_ref() == Some(key)) {
@@ -127,9 +127,9 @@ pub(crate) async fn webhook(
     let received = async {
         let scheme = applied.company.integrations.get(integration).map_or_else(Scheme::default, |named| named.scheme);
         let body = Body::read(body)?;
-        let Read { posted, challenge } = senders::read(scheme, integration, headers, &body, env.wall())?;
+        let Read { hook, challenge } = senders::read(scheme, integration, headers, &body, env.wall())?;
         if let Some(challenge) = challenge {
-            return match proof::recipient(applied, &posted, &body) {
+            return match proof::recipient(applied, &hook, &body) {
                 Ok(_seat) => Ok(Received::Challenge(challenge)),
                 // The reason may name a secret's variable, so only the log has it.
                 Err(why) => {
@@ -139,9 +139,9 @@ pub(crate) async fn webhook(
             };
         }
         // Its text can be larger than its record, and an accepted webhook must fit into the seat's inbox.
-        let text_bytes = serde_json::to_vec(&body.text(&posted)?).expect("a text has a JSON form").len();
-        let posted = posted.named(env.random());
-        stored(on!(plane, store => store.inbox().offer_webhook(&posted, text_bytes + DELIVERY_BYTES).await))?;
+        let text_bytes = serde_json::to_vec(&body.text(&hook)?).expect("a text has a JSON form").len();
+        let hook = hook.named(env.random());
+        stored(on!(plane, store => store.inbox().offer_webhook(&hook, text_bytes + DELIVERY_BYTES).await))?;
         announce(plane, HOOKS, None).await;
         Ok(Received::Stored)
     };

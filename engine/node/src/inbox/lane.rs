@@ -11,7 +11,6 @@ use coordproto::wait::Reason;
 use engine::backoff::Backoff;
 use engine::election;
 use engine::safe_default::OrSafeDefault;
-use engine::slots::inbox::Letter;
 use engine::slots::table::Row;
 use futures_util::future::{FutureExt, join};
 use tokio::sync::oneshot;
@@ -55,7 +54,7 @@ pub(super) struct Report {
 pub(super) struct Start<'a> {
     pub(super) run: LaneRun<'a>,
     /// The lane's oldest deliveries: one at least.
-    pub(super) letters: Vec<Letter<Waiting>>,
+    pub(super) letters: Vec<Row<Waiting>>,
     pub(super) place: Place<'a>,
     pub(super) companies: Companies,
     /// Closed when one of the deliveries has left the inbox. That ends the wait.
@@ -74,7 +73,7 @@ pub(super) struct LaneRun<'a> {
 impl Start<'_> {
     pub(super) async fn run(self, agent: &impl Agent) {
         let Start { mut run, letters, place, mut companies, dropped } = self;
-        let oldest = letters[0].row.record.delivery.id.clone();
+        let oldest = letters[0].record.delivery.id.clone();
         let stepped = Box::pin(run.step(agent, letters, place)).await;
         run.skip(run.journal.removed.as_slice(), SkipReason::DeadLetter).await;
         let LaneRun { held, journal, mut report, .. } = run;
@@ -111,17 +110,12 @@ impl Start<'_> {
 }
 
 impl LaneRun<'_> {
-    async fn step(
-        &mut self,
-        agent: &impl Agent,
-        letters: Vec<Letter<Waiting>>,
-        place: Place<'_>,
-    ) -> Result<Next, Stop> {
+    async fn step(&mut self, agent: &impl Agent, letters: Vec<Row<Waiting>>, place: Place<'_>) -> Result<Next, Stop> {
         let held = self.held;
         let given = letters.len();
 
         // 2. Remove the deliveries that have an outcome. Go on from a journal, or choose the deliveries of a new turn.
-        let rows = Vec::from_iter(self.choose(letters).await?.into_iter().map(|letter| letter.row));
+        let rows = self.choose(letters).await?;
         let Some(first) = rows.first().map(|row| &row.record.delivery) else { return Ok(Next::Read) };
         self.is_last &= rows.len() == given && self.journal.turn().is_none();
 
@@ -136,19 +130,19 @@ impl LaneRun<'_> {
     }
 
     /// The deliveries of the next turn. Without any, the holder reads the inbox again.
-    async fn choose(&mut self, mut letters: Vec<Letter<Waiting>>) -> Result<Vec<Letter<Waiting>>, Stop> {
+    async fn choose(&mut self, mut letters: Vec<Row<Waiting>>) -> Result<Vec<Row<Waiting>>, Stop> {
         let counts = &self.held.counts;
         if self.remove_worked(&letters).await? {
             return Ok(Vec::new());
         }
         let last_begun = if self.beside.is_first { 0 } else { counts.last_begun().await? };
-        self.journal.find(letters.iter().map(|letter| &letter.row.record.delivery));
+        self.journal.find(letters.iter().map(|letter| &letter.record.delivery));
         let journaled = match self.journal.turn() {
             Some(turn) => Journaled::Yes(turn),
             None if self.journal.is_read() => Journaled::No,
             None => Journaled::Unread(last_begun),
         };
-        let known = Vec::from_iter(letters.iter().map(|letter| (letter.row.revision, letter.turn.as_ref())));
+        let known = Vec::from_iter(letters.iter().map(|letter| (letter.revision, letter.record.turn.as_ref())));
         match lanes::step(&known, journaled) {
             Step::ReadHead => self.journal.read().await?,
             Step::Reopen(turn) => self.reopen(turn).await?,
@@ -161,8 +155,8 @@ impl LaneRun<'_> {
                 }
             }
             Step::Begin(most) => {
-                let new = channels::together(letters[..most].iter().map(|letter| &letter.row.record.delivery));
-                let failures = counts.with(&letters[0].row.record.delivery.id);
+                let new = channels::together(letters[..most].iter().map(|letter| &letter.record.delivery));
+                let failures = counts.with(&letters[0].record.delivery.id);
                 letters.truncate(self.report.retries.attempts.together(failures, new));
                 return Ok(letters);
             }
@@ -211,7 +205,8 @@ impl LaneRun<'_> {
 
         // 5. Store the outcome, and remove the deliveries.
         outcome.conversation.clone_from(&self.report.lane);
-        let row = |(delivery, revision)| Row { record: Waiting { seat: seat.to_owned(), delivery }, revision };
+        let row =
+            |(delivery, revision)| Row { record: Waiting::new(seat, self.report.lane.as_ref(), delivery), revision };
         let rows = deliveries.into_iter().zip(revisions).map(row).collect();
         self.finish(rows, outcome, pace.is_in_burst()).await?;
         Ok(if self.is_last { Next::Idle } else { Next::Read })
@@ -281,10 +276,10 @@ impl LaneRun<'_> {
     }
 
     /// Removes the deliveries that the ledger knows. Returns whether there were any.
-    async fn remove_worked(&mut self, letters: &[Letter<Waiting>]) -> Result<bool, Error> {
+    async fn remove_worked(&mut self, letters: &[Row<Waiting>]) -> Result<bool, Error> {
         let Shared { env, plane, .. } = self.held.shared;
         let seat = self.held.seat.handle();
-        let ids: Vec<&str> = letters.iter().map(|letter| &*letter.row.record.delivery.id).collect();
+        let ids: Vec<&str> = letters.iter().map(|letter| &*letter.record.delivery.id).collect();
         let worked = match self.beside.worked.take() {
             Some(worked) => worked,
             None => {
@@ -293,7 +288,7 @@ impl LaneRun<'_> {
             }
         };
         let is_worked = |row: &&Row<Waiting>| worked.contains(&row.record.delivery.id);
-        let rows = Vec::from_iter(letters.iter().map(|letter| &letter.row).filter(is_worked).cloned());
+        let rows = Vec::from_iter(letters.iter().filter(is_worked).cloned());
         remove(env, plane, &rows).await?;
         let removed = Vec::from_iter(rows.into_iter().map(|row| row.record));
         self.report.left.extend(removed.iter().map(|one| one.delivery.id.clone()));
@@ -303,7 +298,8 @@ impl LaneRun<'_> {
 
     /// Records that these deliveries have left the inbox without a turn.
     async fn skip(&self, removed: &[Waiting], reason: SkipReason) {
-        if let Some(skips) = self.held.shared.skips.as_ref().filter(|_| !removed.is_empty()) {
+        if !removed.is_empty() {
+            let skips = &self.held.shared.skips;
             Box::pin(skips.record(removed.iter().map(|one| skipped(&one.seat, &one.delivery, reason)).collect())).await;
         }
     }
@@ -329,7 +325,7 @@ impl LaneRun<'_> {
         // The first one has the count of failures, so it leaves last.
         for row in rows.iter().rev() {
             channels::settle(env, plane, seat, &row.record.delivery, Some(&outcome)).await?;
-            on!(plane, store => store.inbox().give_up_turn(row, &outcome, self.journal.turn()).await)?;
+            on!(plane, store => store.inbox().give_up(row, &outcome, self.journal.turn()).await)?;
             tracing::error!(seat, id = row.record.delivery.id, error, "delivery_given_up");
         }
         self.end_attempts(rows);

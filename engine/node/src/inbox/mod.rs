@@ -14,7 +14,6 @@ mod held;
 pub(crate) mod intake;
 mod lane;
 mod listeners;
-mod released;
 mod rest;
 pub(crate) mod signature;
 mod skips;
@@ -41,7 +40,6 @@ pub(crate) use self::fate::{discard, erase_all, remove_journal};
 use self::first_look::FirstLook;
 use self::held::Held;
 use self::listeners::Listeners;
-pub use self::released::{ingress, maintenance, schedule};
 pub(crate) use self::skips::Skips;
 pub(crate) use self::wake::{Wake, listen};
 use self::worker::Worker;
@@ -65,7 +63,7 @@ pub(crate) const HOOKS: &str = "hooks";
 
 /// The inboxes of the seats that this node holds. Clones share them.
 #[derive(Clone)]
-pub struct Inboxes(Arc<Shared>);
+pub(crate) struct Inboxes(Arc<Shared>);
 
 struct Shared {
     env: Env,
@@ -77,26 +75,21 @@ struct Shared {
     seats: Mutex<BTreeMap<String, Weak<Wake>>>,
     first_look: FirstLook,
     listeners: Listeners,
-    /// `None` for a caller of [`Inboxes::new`], which names no event log.
-    skips: Option<Skips>,
+    skips: Skips,
     clock: valve::Clock,
 }
 
 impl Inboxes {
     /// The inboxes of a node that holds no seat yet. At most `max_concurrent` turns run at once, and the others wait.
-    pub fn new(env: Env, plane: Plane, runtime: Runtime, max_concurrent: usize) -> Inboxes {
-        let waits = Waits::new(env.clone());
-        Inboxes::with_waits(env, plane, runtime, max_concurrent, waits, None)
-    }
-
-    /// As [`Inboxes::new`]. Says in `waits` why deliveries wait, and in `skips` which get no turn.
-    pub(crate) fn with_waits(
+    ///
+    /// Says in `waits` why deliveries wait, and in `skips` which get no turn.
+    pub(crate) fn new(
         env: Env,
         plane: Plane,
         runtime: Runtime,
         max_concurrent: usize,
         waits: Waits,
-        skips: Option<Skips>,
+        skips: Skips,
     ) -> Inboxes {
         let places = Places::new(max_concurrent);
         let (seats, first_look, listeners) = Default::default();
@@ -126,14 +119,10 @@ impl Inboxes {
         held.counts.spare_cut_off(env);
     }
 
-    /// Wakes the seats whose deliveries were not announced, because a message was lost. It costs the node at most two requests a
-    /// minute and one after a reconnect, and none without seats. It never ends.
-    pub async fn run(&self) {
-        self.run_with(&Notify::new()).await;
-    }
-
-    /// As [`Inboxes::run`], and also at each signal that messages may be lost.
-    pub(crate) async fn run_with(&self, lossy: &Notify) {
+    /// Wakes the seats whose deliveries were not announced, because a message was lost. It never ends.
+    ///
+    /// It costs at most two requests a minute, one after a reconnect or a signal of `lossy`, and none without seats.
+    pub(crate) async fn run(&self, lossy: &Notify) {
         let Shared { env, plane, .. } = &*self.0;
         let mut reconnects = plane.broadcast().reconnects();
         // `Some` from a reconnect to the next answer. The broker that was lost may have led the inbox.
@@ -189,7 +178,7 @@ impl Inboxes {
 ///
 /// # Errors
 /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
-pub async fn replay(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> {
+pub(crate) async fn replay(plane: &Plane, seat: &str, id: &str) -> Result<bool, Error> {
     let is_there = on!(plane, store => election::by_quorum(store.inbox().replay(seat, id)).await)?;
     announce(plane, &subject(seat), None).await;
     Ok(is_there)

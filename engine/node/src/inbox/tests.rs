@@ -16,11 +16,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use coordproto::company::Company;
-use coordproto::record::delivery::Delivery;
+use coordproto::record::delivery::{Delivery, Hook};
 use coordproto::record::outcome::{self, Outcome};
 use coordproto::wait::Reason;
 use coordproto::window::Windows;
 use engine::slots::budgets::Caps;
+use engine::slots::inbox::Offered;
 use engine::store::faulty::{Fault, Verb};
 use engine::tasks::{self, Task};
 use jiff::{SignedDuration, Timestamp};
@@ -29,7 +30,7 @@ use serde_json::json;
 use super::attempts::FAILURES_MAX;
 use super::*;
 use crate::control::{self, Author, AuthorKind, Change, Control, Dependencies, Expect};
-use crate::duties::{Parts, maintenance};
+use crate::duties::{Parts, ingress, maintenance, schedule};
 use crate::local::Local;
 use crate::mail::post::send;
 use crate::runtime::Applied;
@@ -47,6 +48,7 @@ type Fleet = testing::Fleet<Worked>;
 struct Worked {
     plane: Plane,
     turns: Turns,
+    local: Local,
 }
 
 /// The reply of an attempt, or why it stopped.
@@ -88,7 +90,8 @@ impl Fleet {
     async fn new() -> Fleet {
         let fleet = testing::fleet(3);
         let plane = fleet.plane("n1").await;
-        fleet.with_part(Worked { plane, turns: Turns::default() })
+        let local = fleet.database(&fleet.env, "n1").await;
+        fleet.with_part(Worked { plane, turns: Turns::default(), local })
     }
 
     async fn send(&self, ids: &[&str]) {
@@ -107,12 +110,17 @@ impl Fleet {
     }
 
     fn inboxes_with(&self, max_concurrent: usize) -> Inboxes {
-        Inboxes::new(self.env.clone(), self.plane.clone(), self.runtime.clone(), max_concurrent)
+        let waits = Waits::new(self.env.clone());
+        Inboxes::new(self.env.clone(), self.plane.clone(), self.runtime.clone(), max_concurrent, waits, self.skips())
+    }
+
+    fn skips(&self) -> Skips {
+        Skips::new(&self.env, &self.plane, &self.local)
     }
 
     /// How many turns failed with this first delivery.
     async fn failures(&self, first: &str) -> usize {
-        on!(&self.plane, store => store.inbox().failed_turns("ada").await).unwrap().record.with(first)
+        on!(&self.plane, store => store.inbox().failures("ada").await).unwrap().record.with(first)
     }
 
     fn work_in(
@@ -209,9 +217,9 @@ async fn delivery_that_was_not_announced_is_found() {
     let fleet = Fleet::new().await;
     let (inboxes, seat) = (fleet.inboxes(), Seat::new("ada", 1, []));
     let _working = fleet.work_in(inboxes.clone(), &seat, done);
-    let _polling = tasks::spawn(async move { inboxes.run().await });
+    let _polling = tasks::spawn(async move { inboxes.run(&Notify::new()).await });
     fleet.env.sleep(Duration::from_secs(10)).await;
-    on!(&fleet.plane, store => store.inbox().send("ada", &delivery("a")).await).unwrap();
+    on!(&fleet.plane, store => store.inbox().send("ada", None, &delivery("a")).await).unwrap();
     let sent = fleet.env.now();
     fleet.until("it is found", async || fleet.is_empty().await).await;
     assert!(fleet.env.now().since(sent) <= ASK_AFTER.1 + Duration::from_secs(1));
@@ -394,6 +402,19 @@ async fn control(fleet: &Fleet, name: &str, dir: &Path, runtime: &Runtime) -> Co
     control::new(deps, control::Options::new(name)).1
 }
 
+/// Runs the duty that verifies webhooks.
+async fn verify_webhooks(control: &Control) {
+    let (parts, _runs) = Parts::of(control);
+    ingress::run(&parts).await;
+}
+
+/// Stores a webhook as intake does, with the id and the time that it has.
+async fn receive(plane: &Plane, hook: &Hook) {
+    let offered = on!(plane, store => store.inbox().offer_webhook(hook, 0).await);
+    assert!(matches!(offered, Ok(Offered::Stored(Some(_)))), "{offered:?}");
+    announce(plane, HOOKS, None).await;
+}
+
 /// A company as it was applied at the start of the epoch.
 fn company(document: &serde_json::Value) -> Arc<Applied> {
     Arc::new(Applied {
@@ -439,15 +460,15 @@ fn shop(secret: &str, previous: Option<&str>, until: Timestamp) -> serde_json::V
     json!({"name": "acme", "integrations": {"shop": shop}, "roles": {"ada": {}}})
 }
 
-fn hook(n: usize, sender_id: &str, secret: &str) -> coordproto::record::delivery::Hook {
+fn hook(n: usize, sender_id: &str, secret: &str) -> Hook {
     let body = format!("{{\"order\": \"{sender_id}\"}}");
-    coordproto::record::delivery::Hook {
+    Hook {
         integration: "shop".to_owned(),
-        id: format!("hook-{n}"),
+        id: format!("hook-{n}-1k"),
         sender_id: Some(sender_id.to_owned()),
         signature: Some(signature::sign(secret, &body)),
         body,
-        at: Timestamp::UNIX_EPOCH,
+        ..Hook::default()
     }
 }
 
@@ -457,15 +478,15 @@ async fn webhooks_signed_before_a_rotation_are_handled_and_forged_ones_are_not()
     let control = control(&fleet, "n1", dir.path(), &Runtime::default()).await;
 
     for n in 0..100 {
-        ingress::receive(&fleet.plane, &hook(n, &format!("o{n}"), "old")).await.unwrap();
+        receive(&fleet.plane, &hook(n, &format!("o{n}"), "old")).await;
     }
     for (n, sender_id, secret) in [(100, "o7", "old"), (101, "o101", "new"), (102, "forged", "older")] {
-        ingress::receive(&fleet.plane, &hook(n, sender_id, secret)).await.unwrap();
+        receive(&fleet.plane, &hook(n, sender_id, secret)).await;
     }
     let until = Timestamp::UNIX_EPOCH + SignedDuration::from_secs(1);
     apply(&control, &shop("new", Some("old"), until)).await;
     let verifying = control.clone();
-    let _verifying = tasks::spawn(async move { ingress::run(&verifying).await });
+    let _verifying = tasks::spawn(async move { verify_webhooks(&verifying).await });
     let _working = fleet.work(&Seat::new("ada", 1, []), done);
     let handled = || fleet.turns.lock().concat();
     fleet.until("they are handled", async || handled().len() >= 101).await;
@@ -476,7 +497,7 @@ async fn webhooks_signed_before_a_rotation_are_handled_and_forged_ones_are_not()
     // The old secret has ended.
     apply(&control, &shop("new", Some("old"), Timestamp::UNIX_EPOCH)).await;
     for (n, secret) in [(103, "old"), (104, "new")] {
-        ingress::receive(&fleet.plane, &hook(n, &format!("o{n}"), secret)).await.unwrap();
+        receive(&fleet.plane, &hook(n, &format!("o{n}"), secret)).await;
     }
     fleet.until("the next is handled", async || handled().len() == 102).await;
     assert!(handled()[101].contains("o104"));
@@ -492,11 +513,11 @@ async fn webhooks_of_a_newer_company_wait_for_it_and_delay_no_others() {
     let newer = shop("new", None, Timestamp::UNIX_EPOCH);
     let epoch = activate(&control, &newer).await;
     for n in 0..250 {
-        ingress::receive(&fleet.plane, &hook(n, &format!("o{n}"), "new")).await.unwrap();
+        receive(&fleet.plane, &hook(n, &format!("o{n}"), "new")).await;
     }
-    ingress::receive(&fleet.plane, &hook(250, "o250", "old")).await.unwrap();
+    receive(&fleet.plane, &hook(250, "o250", "old")).await;
     let verifying = control.clone();
-    let _verifying = tasks::spawn(async move { ingress::run(&verifying).await });
+    let _verifying = tasks::spawn(async move { verify_webhooks(&verifying).await });
     let _working = fleet.work(&Seat::new("ada", 1, []), done);
     let handled = || fleet.turns.lock().concat();
     fleet.until("the last is handled", async || !handled().is_empty()).await;
@@ -525,7 +546,10 @@ async fn schedule_after_downtime_sends_only_the_latest_message() {
     let mut sending = Vec::new();
     for name in ["n2", "n3"] {
         let control = control(&fleet, name, dir.path(), &runtime).await;
-        sending.push(tasks::spawn(async move { schedule::run(&control).await }));
+        sending.push(tasks::spawn(async move {
+            let (parts, _runs) = Parts::of(&control);
+            schedule::run(&parts).await;
+        }));
     }
     let _working = fleet.work(&Seat::new("ada", 1, []), done);
     let sent = || fleet.turns.lock().concat();
@@ -553,7 +577,7 @@ async fn inbox_of_a_seat_that_left_is_deleted_after_a_week() {
     let control = control(&fleet, "n1", dir.path(), &fleet.runtime).await;
     fleet.send(&["a", "b"]).await;
     let first = on!(&fleet.plane, store => store.inbox().waiting("ada", 1).await).unwrap().remove(0);
-    on!(&fleet.plane, store => store.inbox().give_up(&first, "x", Timestamp::UNIX_EPOCH).await).unwrap();
+    on!(&fleet.plane, store => store.inbox().give_up(&first, &Outcome::dead_letter("x", Timestamp::UNIX_EPOCH), None).await).unwrap();
     assert_eq!(send(&fleet.plane, "bob", None, &delivery("c")).await, Ok(true));
 
     let company = |roles: serde_json::Value| json!({"name": "acme", "roles": roles});

@@ -187,7 +187,7 @@ impl<'a> Worker<'a> {
         let abandoned = self.forget_absent(&front, journal.unattended());
         beside.is_unpaused &= abandoned.is_empty();
         Box::pin(journal.close_abandoned(abandoned)).await?;
-        let ready = lanes::split(front.letters, |letter| &letter.conversation);
+        let ready = lanes::split(front.letters, |letter| &letter.record.conversation);
         if ready.is_empty() && held.lanes.lock().busy() == 0 {
             waits.clear(held.seat.handle());
         }
@@ -197,7 +197,7 @@ impl<'a> Worker<'a> {
         self.caught_up = is_last.then_some(CaughtUp { through: front.through, losses });
         let mut starts = Vec::new();
         for ((lane, letters), place) in ready.into_iter().zip(places) {
-            let ids = letters.iter().map(|it| it.row.record.delivery.id.clone());
+            let ids = letters.iter().map(|it| it.record.delivery.id.clone());
             let (stays, dropped) = oneshot::channel();
             held.lanes.lock().begin(&lane);
             self.given.push((lane.clone(), ids.collect(), stays));
@@ -219,7 +219,7 @@ impl<'a> Worker<'a> {
         }
         self.removals.flush().await;
         let front = on!(&shared.plane, store => {
-            store.inbox().front_without(seat, skipped, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await
+            store.inbox().front(seat, skipped, &mut self.backlog, DELIVERIES_MAX, BYTES_MAX).await
         });
         Ok((front?, Beside::default()))
     }
@@ -233,7 +233,7 @@ impl<'a> Worker<'a> {
         let mut absent: BTreeSet<String> =
             turns.iter().flat_map(|turn| &turn.deliveries).chain(given).chain(&counted).cloned().collect();
         let mut empty: BTreeSet<Lane> = self.retries.keys().cloned().collect();
-        let read = front.letters.iter().map(|it| (it.row.record.delivery.id.clone(), Some(&it.conversation)));
+        let read = front.letters.iter().map(|it| (it.record.delivery.id.clone(), Some(&it.record.conversation)));
         for (id, lane) in read.chain(self.backlog.deliveries()) {
             absent.remove(&id);
             match lane {

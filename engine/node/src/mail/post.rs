@@ -31,7 +31,7 @@ pub(crate) async fn send(
     conversation: Option<&ConversationKey>,
     delivery: &Delivery,
 ) -> Result<bool, Error> {
-    let announcement = on!(plane, store => store.inbox().store_in(seat, conversation, delivery).await)?;
+    let announcement = on!(plane, store => store.inbox().send(seat, conversation, delivery).await)?;
     let is_new = announcement.is_some();
     announce(plane, &subject(seat), announcement).await;
     Ok(is_new)
@@ -64,10 +64,10 @@ pub(crate) async fn is_erased(plane: &Plane, seat: &str, id: &str) -> Result<boo
 
 async fn in_inbox(plane: &Plane, seat: &str, id: &str) -> Result<Option<Found>, Error> {
     if let Some(letter) = on!(plane, store => store.inbox().delivery(seat, id).await)? {
-        return Ok(Some(Found::Waiting(letter.row.record.delivery)));
+        return Ok(Some(Found::Waiting(letter.record.delivery)));
     }
     let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
-    Ok(dead.map(|letter| Found::Ended(Box::new(letter.into_outcome()))))
+    Ok(dead.map(|letter| Found::Ended(Box::new(letter.record.into_outcome()))))
 }
 
 /// Wakes those who read a queue.

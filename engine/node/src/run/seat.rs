@@ -35,12 +35,12 @@ pub(super) fn worker(
 ) -> seats::Worker {
     let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
     let waits = api.waits().clone();
-    let skips = Some(Skips::new(&env, &plane, &local));
-    let inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
+    let skips = Skips::new(&env, &plane, &local);
+    let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
     let changes = control.changes().clone();
     let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
     let turn_options = turn::Options { env, plane, local, runtime: runtime.clone(), servers: mcp_servers.clone() };
-    let turns = Turns::with_faults(api.faults().clone(), turn_options);
+    let turns = Turns::new(api.faults().clone(), turn_options);
     let shown_gauges = api.sources().add(gauges(turns.clone(), &mcp_servers, max_concurrent));
     let inbox_task = spawn_inboxes(inboxes.clone(), api);
     let worker = Arc::new(SeatWorker {
@@ -62,7 +62,7 @@ pub(super) fn worker(
 
 fn spawn_inboxes(inboxes: Inboxes, api: &Api) -> Task<()> {
     let lossy = api.faults().lossy.clone();
-    tasks::spawn(async move { inboxes.run_with(&lossy).await })
+    tasks::spawn(async move { inboxes.run(&lossy).await })
 }
 
 /// What all seats of a node share.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::{Exchange, PastCall, Remembered};
+use coordproto::record::history::{Exchange, History, PastCall};
 use engine::env::{Env, Instant};
 use engine::slots::table::{Change, Row};
 use parking_lot::Mutex;
@@ -27,8 +27,8 @@ pub(super) async fn read(
     plane: &Plane,
     seat: &Seat,
     conversation: Option<&ConversationKey>,
-) -> Result<Row<Remembered>, Error> {
-    let row = on!(plane, store => store.histories().remembered().get((seat.handle(), conversation)).await)?;
+) -> Result<Row<History>, Error> {
+    let row = on!(plane, store => store.histories().get((seat.handle(), conversation)).await)?;
     Ok(row.unwrap_or_else(|| empty(seat, conversation)))
 }
 
@@ -37,9 +37,9 @@ async fn read_as_holder(
     plane: &Plane,
     seat: &Seat,
     conversation: Option<&ConversationKey>,
-) -> Result<Row<Remembered>, Stop> {
+) -> Result<Row<History>, Stop> {
     let row = read(plane, seat, conversation).await?;
-    if row.record.history.token > seat.token() {
+    if row.record.token > seat.token() {
         let lease = on!(plane, store => store.holder(&format!("seat:{}", seat.handle())).await);
         if lease.map_err(|error| waits(Reason::Store, error))?.is_none_or(|lease| lease.epoch != seat.token()) {
             return Err(Stop::Fenced);
@@ -54,7 +54,7 @@ pub(super) struct Histories(Mutex<Kept>);
 
 #[derive(Default)]
 struct Kept {
-    by_seat: HashMap<String, (Instant, Row<Remembered>)>,
+    by_seat: HashMap<String, (Instant, Row<History>)>,
     bytes: usize,
 }
 
@@ -66,10 +66,10 @@ impl Histories {
         plane: &Plane,
         seat: &Seat,
         conversation: Option<&ConversationKey>,
-    ) -> Result<Row<Remembered>, Stop> {
+    ) -> Result<Row<History>, Stop> {
         let kept = if conversation.is_none() { self.0.lock().remove(seat.handle()) } else { None };
         match kept {
-            Some((at, row)) if row.record.history.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
+            Some((at, row)) if row.record.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
             Some(_) | None => read_as_holder(plane, seat, conversation).await,
         }
     }
@@ -80,23 +80,23 @@ impl Histories {
         env: &Env,
         plane: &Plane,
         seat: &Seat,
-        mut read: Row<Remembered>,
+        mut read: Row<History>,
         (turn, exchange, calls): (Option<&str>, &Exchange, &[PastCall]),
     ) -> Result<bool, Error> {
         loop {
             let mut next = read.record;
-            if !next.add_whole(turn, exchange.clone(), calls) {
+            if !next.add(turn, exchange.clone(), calls) {
                 return Ok(true);
             }
-            next.history.token = seat.token();
-            read = match on!(plane, store => store.histories().remembered().upsert(&next, read.revision).await)? {
+            next.token = seat.token();
+            read = match on!(plane, store => store.histories().upsert(&next, read.revision).await)? {
                 // Any node may erase a conversation, so each of its turns reads it.
                 Change::Applied(_) if next.conversation.is_some() => return Ok(true),
                 Change::Applied(revision) => {
                     self.0.lock().keep(env.now(), Row { record: next, revision });
                     return Ok(true);
                 }
-                Change::Conflict(newer) if newer.record.history.token > seat.token() => return Ok(false),
+                Change::Conflict(newer) if newer.record.token > seat.token() => return Ok(false),
                 // The last write of an earlier holder, or this one after a lost reply.
                 Change::Conflict(earlier) => earlier,
                 Change::Absent => empty(seat, next.conversation.as_ref()),
@@ -106,26 +106,26 @@ impl Histories {
 }
 
 impl Kept {
-    fn remove(&mut self, seat: &str) -> Option<(Instant, Row<Remembered>)> {
+    fn remove(&mut self, seat: &str) -> Option<(Instant, Row<History>)> {
         self.by_seat.remove(seat).inspect(|(_, row)| self.bytes -= bytes(&row.record))
     }
 
-    fn keep(&mut self, now: Instant, row: Row<Remembered>) {
-        self.remove(&row.record.history.handle);
+    fn keep(&mut self, now: Instant, row: Row<History>) {
+        self.remove(&row.record.handle);
         if self.bytes >= KEPT_BYTES_MAX {
             *self = Kept::default();
         }
         self.bytes += bytes(&row.record);
-        self.by_seat.insert(row.record.history.handle.clone(), (now, row));
+        self.by_seat.insert(row.record.handle.clone(), (now, row));
     }
 }
 
-fn bytes(record: &Remembered) -> usize {
-    size_of::<Remembered>() + size_of_val(&record.history.exchanges[..]) + record.bytes()
+fn bytes(record: &History) -> usize {
+    size_of::<History>() + size_of_val(&record.exchanges[..]) + record.bytes()
 }
 
-fn empty(seat: &Seat, conversation: Option<&ConversationKey>) -> Row<Remembered> {
-    Row { record: Remembered::new(seat.handle(), conversation), revision: 0 }
+fn empty(seat: &Seat, conversation: Option<&ConversationKey>) -> Row<History> {
+    Row { record: History::new(seat.handle(), conversation), revision: 0 }
 }
 
 #[cfg(test)]
@@ -144,7 +144,7 @@ mod tests {
             |asked: &str| Exchange { at: Timestamp::UNIX_EPOCH, asked: asked.to_owned(), replied: asked.to_owned() };
         let asked = async || {
             let row = read(&plane, &seat(1), None).await.unwrap();
-            row.record.history.exchanges.into_iter().map(|exchange| exchange.asked).collect::<Vec<_>>()
+            row.record.exchanges.into_iter().map(|exchange| exchange.asked).collect::<Vec<_>>()
         };
         // Three holders have read the same empty history.
         let [first, second, third] = [(); 3].map(|()| empty(&seat(1), None));
@@ -160,7 +160,7 @@ mod tests {
                 .await
                 .unwrap()
         );
-        assert_eq!(histories.take(&fleet.env, &plane, &seat(4), None).await.unwrap().record.history.exchanges.len(), 3);
+        assert_eq!(histories.take(&fleet.env, &plane, &seat(4), None).await.unwrap().record.exchanges.len(), 3);
     }
 
     #[tokio::test(start_paused = true)]
@@ -177,7 +177,7 @@ mod tests {
         on!(&plane, store => {
             let _with_token_1 = store.acquire("seat:ada", store.lease_ttl()).await.unwrap();
             assert!(matches!(take(3).await, Err(Stop::Fenced)));
-            assert_eq!(take(1).await.unwrap().record.history.exchanges.len(), 1);
+            assert_eq!(take(1).await.unwrap().record.exchanges.len(), 1);
         });
     }
 
@@ -185,8 +185,8 @@ mod tests {
     async fn kept_histories_stay_near_their_limit() {
         let (mut kept, now) = (Kept::default(), Env::seeded(1).now());
         for seat in 0..40 {
-            let mut record = Remembered::new(&seat.to_string(), None);
-            record.history.exchanges.push(Exchange {
+            let mut record = History::new(&seat.to_string(), None);
+            record.exchanges.push(Exchange {
                 at: Timestamp::UNIX_EPOCH,
                 asked: "a".repeat(1 << 20),
                 replied: String::new(),

@@ -12,7 +12,7 @@ use coordproto::wait::Reason;
 use engine::backoff::Backoff;
 use engine::election::confirm_absence;
 use engine::env::Env;
-use engine::slots::inbox::Letter;
+use engine::slots::table::Row;
 use futures_util::future::{try_join, try_join_all};
 use jiff::Timestamp;
 
@@ -24,7 +24,7 @@ use crate::plane::{Plane, on};
 use crate::seats::Seat;
 
 /// The turn of a delivery's dead letter, and its record in the inbox.
-type Place = (Option<Turn>, Option<Letter<Waiting>>);
+type Place = (Option<Turn>, Option<Row<Waiting>>);
 
 /// The journal of a conversation, during one attempt.
 pub(crate) struct Journal<'a> {
@@ -141,7 +141,7 @@ impl<'a> Journal<'a> {
     }
 
     /// The deliveries of a turn that still wait.
-    pub(crate) async fn letters_of(&self, turn: &Turn) -> Result<Vec<Letter<Waiting>>, Error> {
+    pub(crate) async fn letters_of(&self, turn: &Turn) -> Result<Vec<Row<Waiting>>, Error> {
         let plane = self.plane;
         let seat = self.seat.handle();
         let read = turn.deliveries.iter().map(|id| {
@@ -177,11 +177,11 @@ impl<'a> Journal<'a> {
                 _ if is_repeat => return Err(Stop::Overtaken),
                 // An earlier holder has worked the inbox since this one read it.
                 None if !was_read => return Err(Stop::Overtaken),
-                Some(replayed) if replayed.turn.is_some() => return Err(Stop::Overtaken),
+                Some(replayed) if replayed.record.turn.is_some() => return Err(Stop::Overtaken),
                 // A sender repeated a dead letter whose tools ran. Only its replay goes on with it.
                 Some(repeated) if dead.is_some() => {
-                    on!(self.plane, store => store.inbox().remove(&repeated.row).await)?;
-                    self.removed = Some(repeated.row.record);
+                    on!(self.plane, store => store.inbox().remove(&repeated).await)?;
+                    self.removed = Some(repeated.record);
                     return Err(Stop::Overtaken);
                 }
                 None | Some(_) => {}
@@ -226,7 +226,7 @@ impl<'a> Journal<'a> {
         if concluded < deliveries.len() {
             // An interrupted attempt may have made dead letters of the others.
             let needs = |(dead, waiting): &Place| {
-                dead.iter().chain(waiting.iter().flat_map(|waiting| &waiting.turn)).any(|turn| turn.id == id)
+                dead.iter().chain(waiting.iter().flat_map(|waiting| &waiting.record.turn)).any(|turn| turn.id == id)
             };
             if self.places(&deliveries).await?.iter().any(needs) {
                 return self.park().await;
@@ -269,7 +269,7 @@ impl<'a> Journal<'a> {
         let seat = self.seat.handle();
         let place = ids.iter().map(|id| async move {
             let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
-            Ok((dead.and_then(|dead| dead.turn), on!(plane, store => store.inbox().delivery(seat, id).await)?))
+            Ok((dead.and_then(|dead| dead.record.turn), on!(plane, store => store.inbox().delivery(seat, id).await)?))
         });
         try_join_all(place).await
     }

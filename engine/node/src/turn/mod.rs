@@ -105,22 +105,22 @@ fn waits(reason: Reason, why: impl Display) -> Stop {
 }
 
 /// What turns work with.
-pub struct Options {
+pub(crate) struct Options {
     /// The clock and the randomness.
-    pub env: Env,
+    pub(crate) env: Env,
     /// The fleet's coordination store.
-    pub plane: Plane,
+    pub(crate) plane: Plane,
     /// The node's own database, for events.
-    pub local: Local,
+    pub(crate) local: Local,
     /// The applied company.
-    pub runtime: Runtime,
+    pub(crate) runtime: Runtime,
     /// The MCP servers of the node.
-    pub servers: Servers,
+    pub(crate) servers: Servers,
 }
 
 /// Runs the agents of a node's seats. Clones share it.
 #[derive(Clone)]
-pub struct Turns(Arc<Shared>);
+pub(crate) struct Turns(Arc<Shared>);
 
 struct Shared {
     options: Options,
@@ -172,11 +172,7 @@ impl Drop for Counted<'_> {
 
 impl Turns {
     /// Starts to follow the credentials and the rate limits that other nodes report.
-    pub fn new(options: Options) -> Turns {
-        Turns::with_faults(Faults::new(options.env.clone()), options)
-    }
-
-    pub(crate) fn with_faults(faults: Faults, options: Options) -> Turns {
+    pub(crate) fn new(faults: Faults, options: Options) -> Turns {
         let cooling = Cooling::new(options.env.clone(), options.plane.clone());
         let pull = tasks::spawn(cooling.clone().pull());
         let providers = Client::new(options.env.clone(), cooling, options.plane.broadcast().clone());

@@ -9,7 +9,7 @@ use coordproto::chat::Call;
 use coordproto::company::Company;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
-use coordproto::record::history::{BYTES_MAX, Exchange, PastCall, Remembered, without_middle};
+use coordproto::record::history::{BYTES_MAX, Exchange, History, PastCall, without_middle};
 use coordproto::record::journal::{self, Entry, Next, Round};
 use coordproto::record::outcome::{CallResult, End, Outcome};
 use coordproto::wait::Reason;
@@ -71,7 +71,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     if !matches!(journal::next(journal.entries()), Next::End(..)) {
         has_servers(&tools, deliveries, journal.waits_since(Reason::Tools), env.wall())?;
     }
-    let turn = Remembered::turn_of(deliveries);
+    let turn = History::turn_of(deliveries);
     let told = instructions(company, handle, role) + &tools.advice;
     let before = past.record.before(turn.as_deref());
     let prompt = Prompt::new(told, (before, &past.record.calls), deliveries, work.as_ref(), &company.time_zone);
@@ -256,7 +256,7 @@ fn calls(entries: &[Entry]) -> Vec<PastCall> {
 struct Ending<'a> {
     shared: &'a Shared,
     seat: &'a Seat,
-    past: &'a Row<Remembered>,
+    past: &'a Row<History>,
     turn: Option<&'a str>,
     deliveries: &'a [Delivery],
     company: &'a Company,

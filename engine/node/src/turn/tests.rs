@@ -94,13 +94,16 @@ impl Fleet {
         let local = self.database(&env, name).await;
         let (runtime, servers) = (Runtime::default(), Servers::new(env.clone()));
         runtime.publish(applied(company, ["sk-one", "sk-two"]));
-        let turns = Turns::new(Options {
-            env,
-            plane: plane.clone(),
-            local: local.clone(),
-            runtime: runtime.clone(),
-            servers: servers.clone(),
-        });
+        let turns = Turns::new(
+            Faults::new(env.clone()),
+            Options {
+                env,
+                plane: plane.clone(),
+                local: local.clone(),
+                runtime: runtime.clone(),
+                servers: servers.clone(),
+            },
+        );
         Node { turns, runtime, servers, local, plane, waits: Waits::new(self.env.clone()) }
     }
 

@@ -1,6 +1,7 @@
 //! Messages for seats and webhooks, over HTTP and the command line.
 
 use coordproto::record::delivery::{Delivery, RECORDS_MAX};
+use coordproto::record::outcome::Outcome;
 use hmac::{Hmac, KeyInit, Mac};
 use jiff::Timestamp;
 use sha2::Sha256;
@@ -69,7 +70,7 @@ async fn dead_letter_is_listed_and_replayed() {
     assert!(exit == 0 && id.starts_with("msg-"), "{exit} {id} {messages}");
     let id = id.trim();
     let row = node.store.inbox().waiting("ada", 1).await.unwrap().remove(0);
-    node.store.inbox().give_up(&row, "it broke", Timestamp::UNIX_EPOCH).await.unwrap();
+    node.store.inbox().give_up(&row, &Outcome::dead_letter("it broke", Timestamp::UNIX_EPOCH), None).await.unwrap();
 
     let (exit, table, _) = run(&node, &["seats", "dead-letters"], "").await;
     assert!(exit == 0 && table.contains(id) && table.contains("it broke"), "{table}");
@@ -82,7 +83,7 @@ async fn dead_letter_is_listed_and_replayed() {
 
     // A sender repeated the id of the dead letter, and that delivery was worked.
     let row = node.store.inbox().waiting("ada", 1).await.unwrap().remove(0);
-    node.store.inbox().give_up(&row, "it broke", Timestamp::UNIX_EPOCH).await.unwrap();
+    node.store.inbox().give_up(&row, &Outcome::dead_letter("it broke", Timestamp::UNIX_EPOCH), None).await.unwrap();
     node.store.ledger().record("ada", id, "done", Timestamp::UNIX_EPOCH).await.unwrap();
     let (exit, _, messages) = run(&node, &["seats", "replay", "ada", id], "").await;
     assert!(exit != 0 && messages.contains("a later delivery with this id"), "{exit} {messages}");
@@ -165,7 +166,7 @@ async fn webhook_without_a_signature_or_a_text_is_refused_by_its_cause_and_not_s
         assert!(refused["detail"].as_str().unwrap().contains(cause), "{refused}");
     }
     assert_eq!(node.store.inbox().hooks(0, 9).await, Ok(vec![]));
-    assert_eq!(answer(signed().body(vec![0xfc])).await.0, StatusCode::ACCEPTED, "Latin-1");
+    assert_eq!(answer(signed().body(vec![0xfc])).await.0, StatusCode::ACCEPTED, "a damaged character is replaced");
 }
 
 #[tokio::test]
@@ -202,10 +203,17 @@ async fn full_inbox_refuses_senders_and_still_takes_what_was_accepted() {
     let node = with_integrations().await;
     let inbox = node.store.inbox();
     let delivery = |id: String| Delivery { id, from: String::new(), text: String::new(), at: Timestamp::UNIX_EPOCH };
-    inbox.send("ada", &delivery("dead".to_owned())).await.unwrap();
-    inbox.give_up(&inbox.waiting("ada", 1).await.unwrap()[0], "it broke", Timestamp::UNIX_EPOCH).await.unwrap();
+    inbox.send("ada", None, &delivery("dead".to_owned())).await.unwrap();
+    inbox
+        .give_up(
+            &inbox.waiting("ada", 1).await.unwrap()[0],
+            &Outcome::dead_letter("it broke", Timestamp::UNIX_EPOCH),
+            None,
+        )
+        .await
+        .unwrap();
     for n in 3..RECORDS_MAX {
-        inbox.send("bob", &delivery(n.to_string())).await.unwrap();
+        inbox.send("bob", None, &delivery(n.to_string())).await.unwrap();
     }
     let webhook = || node.webhook("i").header("x-signature", digest("order")).body("order");
     let message = || node.request(Method::POST, "/seats/ada/messages").body("hello");
@@ -216,7 +224,10 @@ async fn full_inbox_refuses_senders_and_still_takes_what_was_accepted() {
 
     assert_eq!(run(&node, &["seats", "replay", "ada", "dead"], "").await.0, 0);
     let control = node.control.clone();
-    let _verifying = tasks::spawn(async move { crewlet::inbox::ingress::run(&control).await });
+    let _verifying = tasks::spawn(async move {
+        let (parts, _runs) = crewlet::duties::Parts::of(&control);
+        crewlet::duties::ingress::run(&parts).await;
+    });
     let by = node.env.now() + Duration::from_secs(60);
     while node.waiting("ada").await.len() < 3 {
         assert!(node.env.now() < by, "the webhook is not delivered");

@@ -1,6 +1,7 @@
 //! The outcome of a message, the wait for it, and `crewlet seats drop`. No node holds a seat here.
 
 use coordproto::record::delivery::Delivery;
+use coordproto::record::outcome::Outcome;
 
 use super::cli::run;
 use super::*;
@@ -13,7 +14,7 @@ async fn with_messages(ids: impl IntoIterator<Item = impl Into<String>>) -> Serv
     for id in ids {
         let (from, text) = ("operator:ada".to_owned(), "hello \u{1b}[2J".to_owned());
         let delivery = Delivery { id: id.into(), from, text, at: node.env.wall() };
-        assert!(node.store.inbox().send("ada", &delivery).await.unwrap());
+        assert!(node.store.inbox().send("ada", None, &delivery).await.unwrap().is_some());
     }
     node
 }
@@ -21,7 +22,7 @@ async fn with_messages(ids: impl IntoIterator<Item = impl Into<String>>) -> Serv
 /// Makes the oldest message a dead letter.
 async fn give_up(node: &Served) {
     let row = node.store.inbox().waiting("ada", 1).await.unwrap().remove(0);
-    node.store.inbox().give_up(&row, "it broke", node.env.wall()).await.unwrap();
+    node.store.inbox().give_up(&row, &Outcome::dead_letter("it broke", node.env.wall()), None).await.unwrap();
 }
 
 #[tokio::test]

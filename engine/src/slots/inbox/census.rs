@@ -212,6 +212,7 @@ impl<S: Store> Inbox<S> {
 #[cfg(test)]
 mod tests {
     use coordproto::record::delivery::Delivery;
+    use coordproto::record::outcome::Outcome;
 
     use super::*;
     use crate::env::Env;
@@ -246,7 +247,7 @@ mod tests {
             assert_eq!(read(&[]).await, (0, None));
             for seat in ["cy", "ada", "bob"] {
                 for id in 0..each {
-                    assert_eq!(inbox.send(seat, &message(id)).await, Ok(true));
+                    assert!(matches!(inbox.send(seat, None, &message(id)).await, Ok(Some(_))));
                 }
                 env.sleep(MINUTE).await;
             }
@@ -264,9 +265,9 @@ mod tests {
     async fn long_queue_is_read_without_an_index_and_skipped_once() {
         let ((_, store, inbox), mut census) = (open().await, Census::default());
         for id in 0..12 * SHORT {
-            assert_eq!(inbox.send("paused", &message(id)).await, Ok(true));
+            assert!(matches!(inbox.send("paused", None, &message(id)).await, Ok(Some(_))));
         }
-        assert_eq!(inbox.send("ada", &message(0)).await, Ok(true));
+        assert!(matches!(inbox.send("ada", None, &message(0)).await, Ok(Some(_))));
         let mut read = async || {
             store.take();
             assert_eq!(inbox.count_waiting(&mut census).await, Ok(12 * SHORT + 1));
@@ -290,11 +291,11 @@ mod tests {
             };
             assert_eq!(read().await, (0, 0));
             for id in 0..all {
-                let row = Row { record: Waiting { seat: "ada".to_owned(), delivery: message(id) }, revision: 1 };
-                inbox.give_up(&row, "it broke", Timestamp::UNIX_EPOCH).await.unwrap();
+                let row = Row { record: Waiting::new("ada", None, message(id)), revision: 1 };
+                inbox.give_up(&row, &Outcome::dead_letter("it broke", Timestamp::UNIX_EPOCH), None).await.unwrap();
             }
             assert_eq!(read().await, (all, 1));
-            assert_eq!(inbox.send("bob", &message(0)).await, Ok(true));
+            assert!(matches!(inbox.send("bob", None, &message(0)).await, Ok(Some(_))));
             assert_eq!(read().await, (all, 0));
             assert_eq!(inbox.delete_dead_letter("ada", "1").await, Ok(true));
             assert_eq!(read().await, (all - 1, 1));

@@ -11,7 +11,7 @@ use coordproto::record::delivery::DeadLetter;
 use coordproto::record::keyed::Keyed;
 use jiff::Timestamp;
 
-use super::{Inbox, Letter};
+use super::Inbox;
 use crate::slots::table::{Change, Row};
 use crate::store::create::create;
 use crate::store::listing::LIST_WITHIN;
@@ -82,7 +82,7 @@ impl<S: Store> Inbox<S> {
                         page.has_more = true;
                         return Ok(page);
                     }
-                    page.letters.push(Letter::decode(&self.bucket, &key, row)?.row);
+                    page.letters.push(self.decode(&key, row)?);
                 }
             }
             Ok(page)
@@ -152,6 +152,7 @@ fn name_of(key: &Key) -> Option<(String, String)> {
 #[cfg(test)]
 mod tests {
     use coordproto::record::delivery::{Delivery, Waiting};
+    use coordproto::record::outcome::Outcome;
 
     use super::*;
     use crate::env::Env;
@@ -169,8 +170,8 @@ mod tests {
     async fn give_up<S: Store>(inbox: &Inbox<S>, seat: &str, id: &str, bytes: usize) {
         let at = Timestamp::UNIX_EPOCH;
         let delivery = Delivery { id: id.to_owned(), from: String::new(), text: "x".repeat(bytes), at };
-        let row = Row { record: Waiting { seat: seat.to_owned(), delivery }, revision: 1 };
-        inbox.give_up(&row, "it broke", at).await.unwrap();
+        let row = Row { record: Waiting::new(seat, None, delivery), revision: 1 };
+        inbox.give_up(&row, &Outcome::dead_letter("it broke", at), None).await.unwrap();
     }
 
     #[tokio::test]

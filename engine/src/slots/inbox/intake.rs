@@ -8,14 +8,13 @@ use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::input;
-use coordproto::record::conversation::{ConversationKey, wrap};
-use coordproto::record::delivery::{Announcement, Backlog, Delivery, Full, Posted, Waiting};
+use coordproto::record::conversation::ConversationKey;
+use coordproto::record::delivery::{Announcement, Backlog, Delivery, Full, Hook, Waiting};
 use coordproto::record::keyed::Keyed;
 use coordproto::slot::INBOX;
 
 use super::{DEAD_LETTER_BYTES, Inbox};
 use crate::env::Instant;
-use crate::slots::table::Row;
 use crate::store::{Bucket, Store, operation};
 
 /// How long a measurement refuses senders. A flood then costs the brokers one request in this time.
@@ -67,23 +66,15 @@ impl<S: Store> Inbox<S> {
     ///
     /// # Errors
     /// As [`Inbox::send`]. Unknown also when the inbox may be full, and cannot be measured.
-    pub async fn offer(&self, seat: &str, delivery: &Delivery) -> Result<Offered, Error> {
-        self.offer_in(seat, None, delivery).await
-    }
-
-    /// As [`Inbox::offer`], in a conversation.
-    ///
-    /// # Errors
-    /// As [`Inbox::offer`].
-    pub async fn offer_in(
+    pub async fn offer(
         &self,
         seat: &str,
         conversation: Option<&ConversationKey>,
         delivery: &Delivery,
     ) -> Result<Offered, Error> {
         operation::write(&self.bucket, async {
-            let waiting = Waiting { seat: seat.to_owned(), delivery: delivery.clone() };
-            Ok(match self.admit("send", None, conversation, &waiting, 0).await? {
+            let waiting = Waiting::new(seat, conversation, delivery.clone());
+            Ok(match self.admit("send", None, &waiting, 0).await? {
                 Offered::Stored(new) => Offered::Stored(new.map(|new| new.of(&delivery.id))),
                 refused => refused,
             })
@@ -96,21 +87,10 @@ impl<S: Store> Inbox<S> {
     ///
     /// # Errors
     /// An empty or too long name, or a record or delivery too large, before anything is sent. Unknown.
-    pub async fn offer_webhook(&self, posted: &Posted, delivery_bytes: usize) -> Result<Offered, Error> {
-        operation::write(
-            &self.bucket,
-            self.admit("receive", Some(&posted.hook.integration), None, posted, delivery_bytes),
-        )
-        .no_if(Offered::is_no)
-        .await
-    }
-
-    /// As [`Inbox::hooks`], with all fields of the records.
-    ///
-    /// # Errors
-    /// As [`Inbox::hooks`].
-    pub async fn posted(&self, after: u64, limit: usize) -> Result<Vec<Row<Posted>>, Unknown> {
-        operation::list(&self.bucket, self.oldest("hooks", &Posted::filter(), after, limit)).await
+    pub async fn offer_webhook(&self, hook: &Hook, delivery_bytes: usize) -> Result<Offered, Error> {
+        operation::write(&self.bucket, self.admit("receive", Some(&hook.integration), hook, delivery_bytes))
+            .no_if(Offered::is_no)
+            .await
     }
 
     /// The limits that are reached now, in one request. A bucket with thousands of records needs a second one.
@@ -147,12 +127,11 @@ impl<S: Store> Inbox<S> {
         &self,
         op: &'static str,
         integration: Option<&str>,
-        conversation: Option<&ConversationKey>,
         record: &R,
         grows_to: usize,
     ) -> Result<Offered, Error> {
         let key = record.key()?;
-        let value = wrap(conversation, record.encode());
+        let value = record.encode();
         let bytes = value.len().max(grows_to);
         let most = self.bucket.value_bytes_max().saturating_sub(DEAD_LETTER_BYTES);
         if bytes > most {
@@ -208,7 +187,7 @@ impl<S: Store> Inbox<S> {
 
     async fn measure(&self, with_webhooks: bool, by: Instant) -> Result<Backlog, Unknown> {
         let backlog = if with_webhooks {
-            match self.bucket.index(&Posted::filter(), by).await {
+            match self.bucket.index(&Hook::filter(), by).await {
                 Err(Unknown { cause: Cause::TooMany { keys, .. }, .. }) => {
                     self.bucket.standing(by).await.map(|stream| Backlog::of_too_many(stream, keys))
                 }
@@ -234,7 +213,7 @@ fn others(mut found: Vec<Full>, known: &[Full]) -> Vec<Full> {
 
 #[cfg(test)]
 mod tests {
-    use coordproto::record::delivery::{Hook, Limit};
+    use coordproto::record::delivery::Limit;
     use jiff::Timestamp;
 
     use super::*;
@@ -255,9 +234,9 @@ mod tests {
     }
 
     /// A small record whose id states a size in KiB.
-    fn webhook(integration: &str, n: u64, kib: u64) -> Posted {
+    fn webhook(integration: &str, n: u64, kib: u64) -> Hook {
         let (integration, id, at) = (integration.to_owned(), format!("hook-{n}-{kib}k"), Timestamp::UNIX_EPOCH);
-        Posted::from(Hook { integration, id, sender_id: None, signature: None, body: String::new(), at })
+        Hook { integration, id, at, ..Hook::default() }
     }
 
     #[tokio::test]
@@ -266,7 +245,7 @@ mod tests {
         let inbox = open(&store).await;
         store.take();
         for n in 0..1000 {
-            assert!(matches!(inbox.offer("alpha", &message(n)).await, Ok(Offered::Stored(_))));
+            assert!(matches!(inbox.offer("alpha", None, &message(n)).await, Ok(Offered::Stored(_))));
         }
         let calls = store.take();
         assert_eq!((calls.put, calls.total()), (1000, 1001), "{calls:?}");
@@ -296,9 +275,9 @@ mod tests {
         assert_eq!((full.limit, store.take().total()), (Limit::WebhookBytes, 0));
         assert_eq!((inbox.refusing().len(), inbox.full().await.unwrap().len()), (1, 1));
         assert!(matches!(inbox.offer_webhook(&webhook("bank", 0, 1), 0).await, Ok(Offered::Stored(_))));
-        assert!(matches!(inbox.offer("alpha", &message(0)).await, Ok(Offered::Stored(_))));
+        assert!(matches!(inbox.offer("alpha", None, &message(0)).await, Ok(Offered::Stored(_))));
 
-        for row in inbox.posted(0, 10).await.unwrap() {
+        for row in inbox.hooks(0, 10).await.unwrap() {
             inbox.remove(&row).await.unwrap();
         }
         env.sleep(REFUSES_FOR).await;
@@ -322,21 +301,21 @@ mod tests {
         fill("ada", 4294).await;
         store.take();
         for n in 0..100 {
-            assert!(matches!(inbox.offer("alpha", &message(n)).await, Ok(Offered::Stored(_))));
+            assert!(matches!(inbox.offer("alpha", None, &message(n)).await, Ok(Offered::Stored(_))));
         }
         assert_eq!(store.take().total(), 101, "one measurement, also just below the limit");
 
         fill("bob", 1).await;
         env.sleep(ADMITS_FOR).await;
         store.take();
-        let Ok(Offered::Refused(full)) = inbox.offer("alpha", &message(100)).await else { panic!("not refused") };
+        let Ok(Offered::Refused(full)) = inbox.offer("alpha", None, &message(100)).await else { panic!("not refused") };
         assert_eq!(inbox.offer_webhook(&webhook("shop", 0, 1), 0).await, Ok(Offered::Refused(full.clone())));
         assert_eq!((full.limit, store.take().total()), (Limit::Bytes, 1));
         assert_eq!((inbox.refusing(), inbox.full().await), (vec![full.clone()], Ok(vec![full])));
 
         assert_eq!(inbox.clear("bob").await, Ok(1));
         env.sleep(REFUSES_FOR).await;
-        assert!(matches!(inbox.offer("alpha", &message(100)).await, Ok(Offered::Stored(_))));
+        assert!(matches!(inbox.offer("alpha", None, &message(100)).await, Ok(Offered::Stored(_))));
         assert_eq!(inbox.refusing(), []);
     }
 
@@ -353,7 +332,7 @@ mod tests {
         store.take();
         let offers = (0..40).map(async |n| {
             env.sleep(Duration::from_millis(n * 10)).await;
-            assert!(matches!(inbox.offer("alpha", &message(n)).await, Err(Error::Unknown(_))));
+            assert!(matches!(inbox.offer("alpha", None, &message(n)).await, Err(Error::Unknown(_))));
         });
         futures_util::future::join_all(offers).await;
         assert_eq!(store.take().total(), 2);
@@ -367,7 +346,7 @@ mod tests {
             _ => Fault::None,
         });
         let inbox = open(&store).await;
-        assert!(matches!(inbox.offer("alpha", &message(0)).await, Err(Error::Unknown(_))));
+        assert!(matches!(inbox.offer("alpha", None, &message(0)).await, Err(Error::Unknown(_))));
         assert!(matches!(inbox.offer_webhook(&webhook("shop", 0, 1), 0).await, Err(Error::Unknown(_))));
     }
 }

@@ -82,19 +82,6 @@ impl<S: Store> Inbox<S> {
         operation::list(&self.bucket, async { self.purge_all(&entries_of(seat, Some(turn))?).await.map(drop) }).await
     }
 
-    /// As [`Inbox::remove_entries`], in one request. `closed` is the revision of the head that ended the turn.
-    ///
-    /// Until its next snapshot, a member of an embedded cluster then cannot prove that its inbox has all earlier records.
-    ///
-    /// # Errors
-    /// As [`Inbox::remove_entries`].
-    pub async fn remove_entries_before(&self, seat: &str, turn: &str, closed: u64) -> Result<(), Error> {
-        operation::write(&self.bucket, async {
-            Ok(self.bucket.purge_all(&entries_of(seat, Some(turn))?, closed).await?)
-        })
-        .await
-    }
-
     fn heads(&self) -> Table<S, Head> {
         Table::on(self.bucket.clone())
     }

@@ -17,7 +17,7 @@ use coordproto::record::delivery::{DeadLetter, Failures, Waiting};
 use coordproto::record::keyed::Keyed;
 
 use super::backlog::{Backlog, Queued, id_of, next_read};
-use super::{Inbox, Letter, UNSIZED_AT_ONCE};
+use super::{Inbox, UNSIZED_AT_ONCE};
 use crate::env::Instant;
 use crate::slots::table::Row;
 use crate::store::listing::LIST_WITHIN;
@@ -37,7 +37,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 #[non_exhaustive]
 pub struct Front {
     /// The deliveries, the oldest first.
-    pub letters: Vec<Letter<Waiting>>,
+    pub letters: Vec<Row<Waiting>>,
     /// Whether the seat had no others.
     pub is_all: bool,
     /// With `is_all`: the seat had no other delivery up to this revision.
@@ -47,18 +47,12 @@ pub struct Front {
 impl<S: Store> Inbox<S> {
     /// The oldest deliveries of a seat: at most `limit`, in at most `bytes`. The first one may be larger.
     ///
-    /// # Errors
-    /// An empty or too long handle, before anything is sent. Unknown, also when one of them cannot be read.
-    pub async fn front(&self, seat: &str, backlog: &mut Backlog, limit: usize, bytes: usize) -> Result<Front, Error> {
-        self.front_without(seat, &BTreeSet::new(), backlog, limit, bytes).await
-    }
-
-    /// As [`Inbox::front`], without some conversations. It reads each of their deliveries once, so call it again after an
-    /// empty result without [`Front::is_all`].
+    /// It leaves out the `skipped` conversations. It reads each of their deliveries once, so call it again after an empty
+    /// result without [`Front::is_all`].
     ///
     /// # Errors
-    /// As [`Inbox::front`].
-    pub async fn front_without(
+    /// An empty or too long handle, before anything is sent. Unknown, also when one of them cannot be read.
+    pub async fn front(
         &self,
         seat: &str,
         skipped: &BTreeSet<Lane>,
@@ -141,7 +135,7 @@ impl<S: Store> Inbox<S> {
             found.sort_unstable_by_key(|(_, row)| row.revision);
             let through = found.last().map_or(announced, |(_, row)| row.revision);
             let letters =
-                found.into_iter().map(|(key, row)| Letter::decode(&self.bucket, &key, row)).collect::<Result<_, _>>();
+                found.into_iter().map(|(key, row)| self.decode::<Waiting>(&key, row)).collect::<Result<_, _>>();
             Ok(Some(Front { letters: letters.map_err(told)?, is_all: true, through }))
         })
         .no_if(Option::is_none)
@@ -289,7 +283,7 @@ impl<S: Store> Inbox<S> {
         mut found: Vec<(Key, Row)>,
         skipped: &BTreeSet<Lane>,
         bytes: usize,
-    ) -> Result<(Vec<Letter<Waiting>>, Vec<Queued>), Unknown> {
+    ) -> Result<(Vec<Row<Waiting>>, Vec<Queued>), Unknown> {
         found.sort_unstable_by_key(|(_, row)| row.revision);
         let mut letters = Vec::new();
         let mut learned = Vec::new();
@@ -299,9 +293,9 @@ impl<S: Store> Inbox<S> {
             let mut lane = None;
             read += size;
             if read <= bytes || letters.is_empty() {
-                let letter = Letter::decode(&self.bucket, &key, row)?;
-                lane = Some(letter.conversation.clone());
-                if skipped.contains(&letter.conversation) { read -= size } else { letters.push(letter) }
+                let letter = self.decode::<Waiting>(&key, row)?;
+                lane = Some(letter.record.conversation.clone());
+                if skipped.contains(&letter.record.conversation) { read -= size } else { letters.push(letter) }
             }
             learned.push(Queued { key, size: Some(size), lane });
         }

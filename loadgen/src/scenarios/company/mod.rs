@@ -282,7 +282,7 @@ impl Company {
         }
         records.spent = (!is_over).then_some(spent);
         let history = |seat| async move {
-            let exchanges = fleet.histories().get(&handle(seat)).await?.map(|row| row.record.exchanges);
+            let exchanges = fleet.histories().get((&handle(seat), None)).await?.map(|row| row.record.exchanges);
             Ok::<_, engine::Error>(answers(exchanges.iter().flatten().map(|exchange| &*exchange.replied)))
         };
         records.histories = stream::iter(0..self.args.seats).map(history).buffered(load::READS).try_collect().await?;

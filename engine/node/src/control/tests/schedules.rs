@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::inbox::schedule;
+use crate::duties::{Parts, schedule};
 use crate::plane::on;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -27,7 +27,10 @@ fn scheduled(name: &str, seats: &[(&str, &str, &str)]) -> Change {
 /// Runs the duty on a node for some minutes. Returns the seat of every delivery that waits then.
 async fn sent(fleet: &Fleet, node: &Node) -> Vec<String> {
     let control = node.control.clone();
-    let _sending = tasks::spawn(async move { schedule::run(&control).await });
+    let _sending = tasks::spawn(async move {
+        let (parts, _runs) = Parts::of(&control);
+        schedule::run(&parts).await;
+    });
     fleet.env.sleep(3 * MINUTE).await;
     let (plane, mut sent) = (&node.control.deps().plane, Vec::new());
     for seat in on!(plane, store => store.inbox().seats_waiting().await).unwrap() {

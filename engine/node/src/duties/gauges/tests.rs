@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use coordproto::fault::Kind;
 use coordproto::posture::{Decision, Posture};
 use coordproto::record::delivery::{Delivery, Waiting};
+use coordproto::record::outcome::Outcome;
 use coordproto::record::seat_pause::SeatPause;
 use coordproto::window::Windows;
 use engine::slots::buckets::Buckets;
@@ -127,11 +128,11 @@ async fn holder_exports_the_state_of_the_fleet() {
     let _paused =
         fleet.host.pauses().create(&SeatPause { handle: "ada".to_owned(), by, why, at, turn_stopped: false }).await;
     for seat in ["ada", "left", "bob", "cy"] {
-        assert_eq!(inbox.send(seat, &message(0)).await, Ok(true));
+        assert!(matches!(inbox.send(seat, None, &message(0)).await, Ok(Some(_))));
         fleet.env.sleep(100 * SECOND).await;
     }
-    let dead = Row { record: Waiting { seat: "bob".to_owned(), delivery: message(1) }, revision: 1 };
-    inbox.give_up(&dead, "it broke", at).await.unwrap();
+    let dead = Row { record: Waiting::new("bob", None, message(1)), revision: 1 };
+    inbox.give_up(&dead, &Outcome::dead_letter("it broke", at), None).await.unwrap();
     let windows = Windows::at(fleet.env.wall(), &fleet.runtime.current().unwrap().company.time_zone).unwrap();
     fleet.host.budgets().post_charge_org(70, &windows).await.unwrap();
 
@@ -248,7 +249,7 @@ async fn requests_do_not_grow_with_seats_or_deliveries() {
         fleet.apply(&handles.iter().map(|handle| (handle.clone(), json!({}))).collect());
         let _leases = fleet.hold(&handles).await;
         for id in 0..deliveries {
-            assert_eq!(fleet.host.inbox().send(&handles[id % seats], &message(id)).await, Ok(true));
+            assert!(matches!(fleet.host.inbox().send(&handles[id % seats], None, &message(id)).await, Ok(Some(_))));
         }
         let (n1, n2) = (fleet.start("n1").await, fleet.start("n2").await);
         n1.store.choose(|call| {

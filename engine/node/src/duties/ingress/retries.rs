@@ -36,7 +36,7 @@ pub(super) async fn judge(plane: &Plane, webhooks: &[Verified<'_>], now: Timesta
     let mut with_id = Vec::new();
     let mut without_id = BTreeMap::<&str, Vec<_>>::new();
     for (index, one) in webhooks.iter().enumerate() {
-        let hook = &one.row.record.hook;
+        let hook = &one.row.record;
         // The claim on a mention covers the retries of both its reports.
         let mention = one.mention.as_ref().map(|mention| hex(&Sha256::digest(mention)));
         match mention.or_else(|| hook.sender_id.clone()) {
@@ -67,7 +67,7 @@ async fn by_body(
     now: Timestamp,
 ) -> Vec<(usize, Judged)> {
     let arrival =
-        |one: &Verified<'_>| Arrival::new(hex(&Sha256::digest(&one.text)), one.row.revision, one.row.record.hook.at);
+        |one: &Verified<'_>| Arrival::new(hex(&Sha256::digest(&one.text)), one.row.revision, one.row.record.at);
     let arrivals: Vec<_> = webhooks.iter().map(|(_, one)| arrival(one)).collect();
     let (are_new, unknown) = match on!(plane, store => store.deliveries().claim_bodies(integration, &arrivals, REPEATED_WITHIN).await)
     {
@@ -79,7 +79,7 @@ async fn by_body(
     };
     let judged = webhooks.iter().enumerate().map(|(at, (index, one))| {
         // After that time, an outdated body makes no new webhook a retry.
-        let is_recent = now.duration_since(one.row.record.hook.at).unsigned_abs() < REPEATED_WITHIN;
+        let is_recent = now.duration_since(one.row.record.at).unsigned_abs() < REPEATED_WITHIN;
         let is_first = are_new.as_ref().map(|are_new| are_new[at]).map_err(Error::clone);
         (*index, Judged { is_first, unnoted: unknown.clone().filter(|_| is_recent) })
     });

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::Remembered;
+use coordproto::record::history::History;
 use engine::election::{self, confirm_absence};
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -69,7 +69,8 @@ pub(in crate::http) async fn list(
     if page.histories.is_empty() && page.next.is_none() {
         check_seat(&control, &seat)?;
     }
-    let row = |Remembered { history, conversation, .. }| {
+    let row = |history: History| {
+        let conversation = history.conversation;
         let exchanges = history.exchanges.len();
         let last_at = history.exchanges.last()?.at;
         Some(ConversationRow { conversation: conversation?.to_string(), exchanges, last_at })
@@ -96,7 +97,7 @@ pub(in crate::http) async fn show(
 ) -> Result<Json<ConversationLog>, ApiError> {
     let plane = store_of(&api)?;
     let key = key(&conversation)?;
-    let read = || async { on!(&plane, store => store.histories().remembered().get((&seat, Some(&key))).await) };
+    let read = || async { on!(&plane, store => store.histories().get((&seat, Some(&key))).await) };
     let Some(row) = Box::pin(confirm_absence(read)).await.map_err(refused)? else {
         check_seat(&control, &seat)?;
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_conversation")
@@ -104,7 +105,7 @@ pub(in crate::http) async fn show(
             .hint("a history begins when its first turn ends, and expires 90 days after its last one"));
     };
     let calls = if operator.is_ok() { row.record.calls } else { Vec::new() };
-    Ok(Json(ConversationLog { seat, conversation, exchanges: row.record.history.exchanges, calls }))
+    Ok(Json(ConversationLog { seat, conversation, exchanges: row.record.exchanges, calls }))
 }
 
 /// Erases what all seats remember of a conversation. Without `all`, its waiting deliveries, dead letters and outcomes stay.

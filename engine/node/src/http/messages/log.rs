@@ -77,7 +77,7 @@ pub(in crate::http) async fn log(
 async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Error> {
     let plane = &control.deps().plane;
     // The inbox comes first: a turn that ends meanwhile then shows twice, and is never missing.
-    let rows = on!(plane, store => store.inbox().waiting_letters(seat, limit).await)?;
+    let rows = on!(plane, store => store.inbox().waiting(seat, limit).await)?;
     let (waiting, waiting_count) = if rows.is_empty() {
         (Vec::new(), Some(0))
     } else {
@@ -88,10 +88,10 @@ async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Er
             let waiting = Why::of(&state, &id);
             WaitingRow { id, from, at, text, waiting, conversation }
         };
-        (rows.into_iter().map(|letter| row(letter.row.record.delivery, letter.conversation)).collect(), count)
+        (rows.into_iter().map(|letter| row(letter.record.delivery, letter.record.conversation)).collect(), count)
     };
-    let history = on!(plane, store => store.histories().remembered().get((seat, None)).await)?;
-    let (exchanges, calls) = history.map(|row| (row.record.history.exchanges, row.record.calls)).unwrap_or_default();
+    let history = on!(plane, store => store.histories().get((seat, None)).await)?;
+    let (exchanges, calls) = history.map(|row| (row.record.exchanges, row.record.calls)).unwrap_or_default();
     let mut dead = on!(plane, store => store.inbox().dead_ids(seat).await)?;
     let dead_letter_count = dead.len();
     dead.truncate(limit);

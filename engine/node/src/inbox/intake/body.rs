@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 use std::io::Read;
 
-use coordproto::record::delivery::Posted;
+use coordproto::record::delivery::Hook;
 use encoding_rs::{Encoding, UTF_8, WINDOWS_1252};
 use flate2::bufread::MultiGzDecoder;
 
@@ -69,15 +69,15 @@ impl<'a> Body<'a> {
     }
 
     /// The text that a seat reads. A byte order mark overrides the charset, and U+FFFD replaces each malformed sequence.
-    pub(crate) fn text(&self, posted: &Posted) -> Result<Cow<'_, str>, BadBody> {
-        let encoding = match &posted.charset {
+    pub(crate) fn text(&self, hook: &Hook) -> Result<Cow<'_, str>, BadBody> {
+        let encoding = match &hook.charset {
             Some(name) => encoding_of(name)?,
             None if self.is_utf8() => UTF_8,
             // Only releases up to 0.5.0 stored other bytes without a charset, and they accepted them as Latin-1.
             None => WINDOWS_1252,
         };
         let (text, ..) = encoding.decode(self.plain());
-        let decoded = if posted.is_form { form::decoded(&text) } else { None };
+        let decoded = if hook.is_form { form::decoded(&text) } else { None };
         Ok(match decoded {
             // A form's escapes are read as UTF-8, which would lose those of another charset.
             Some(decoded) if encoding == UTF_8 || !decoded.contains(char::REPLACEMENT_CHARACTER) => decoded.into(),
@@ -132,10 +132,8 @@ mod tests {
         text_as("", sent)
     }
 
-    fn stored(charset: Option<String>) -> Posted {
-        let at = jiff::Timestamp::UNIX_EPOCH;
-        let record = serde_json::json!({"integration": "shop", "id": "h", "body": "", "at": at, "charset": charset});
-        serde_json::from_value(record).unwrap()
+    fn stored(charset: Option<String>) -> Hook {
+        Hook { charset, ..Hook::default() }
     }
 
     #[test]

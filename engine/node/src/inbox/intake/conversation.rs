@@ -4,7 +4,7 @@
 
 use coordproto::company::{Company, KeySource};
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::delivery::Posted;
+use coordproto::record::delivery::Hook;
 
 use super::senders::json_at;
 
@@ -29,12 +29,12 @@ const GITHUB_ISSUE: [&[&str]; 2] =
     [&["/repository/full_name"], &["/issue/number", "/pull_request/number", "/discussion/number"]];
 
 /// The key of a webhook with this text. One that names no conversation gets its own, so that it shares nothing.
-pub(crate) fn of(company: &Company, posted: &Posted, text: &str) -> Option<ConversationKey> {
-    let name = &posted.hook.integration;
+pub(crate) fn of(company: &Company, hook: &Hook, text: &str) -> Option<ConversationKey> {
+    let name = &hook.integration;
     Some(match values(company.integrations.get(name)?.conversation.as_ref()?, text) {
         Some(values) => ConversationKey::derived(name, &values),
         None => {
-            let id = posted.delivery_id();
+            let id = hook.delivery_id();
             tracing::info!(integration = name, id, "webhook_without_conversation");
             ConversationKey::derived(
                 &format!("{name}/alone"),

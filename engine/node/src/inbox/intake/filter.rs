@@ -3,15 +3,15 @@
 //! Uses the integration's `events` and `ignore`. Tests: in this file, and `inbox/tests/senders.rs`.
 
 use coordproto::company::{Company, Scheme};
-use coordproto::record::delivery::Posted;
+use coordproto::record::delivery::Hook;
 
 use super::form;
 use super::senders::{field, json_at};
 
 /// Why the seat does not get a webhook with this text. `events` need not name a reply that `follow_threads` decides on.
-pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str, is_thread_reply: bool) -> Option<String> {
-    let name = &posted.hook.integration;
-    let event = posted.event.as_deref();
+pub(crate) fn why_filtered(company: &Company, hook: &Hook, text: &str, is_thread_reply: bool) -> Option<String> {
+    let name = &hook.integration;
+    let event = hook.event.as_deref();
     let integration = company.integrations.get(name)?;
     let scheme = integration.scheme;
     let is_named = |wanted: &[String], event| spellings(scheme, event, text).iter().any(|name| wanted.contains(name));
@@ -26,8 +26,8 @@ pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str, is_th
                 .map_or_else(|| "it names no event".to_owned(), |event| format!("`events` does not take this {event}")),
         );
     }
-    let is_form = posted.is_form && !text.trim_start().starts_with(['{', '[']);
-    let form = is_form.then(|| form::fields(&posted.hook.body)).flatten();
+    let is_form = hook.is_form && !text.trim_start().starts_with(['{', '[']);
+    let form = is_form.then(|| form::fields(&hook.body)).flatten();
     let rule = company.ignoring_rule(name, |pointer| match &form {
         Some(fields) => fields.get(&pointer[1..]).filter(|value| !value.is_empty()).cloned(),
         None => field(text, pointer),
@@ -36,9 +36,9 @@ pub(crate) fn why_filtered(company: &Company, posted: &Posted, text: &str, is_th
 }
 
 /// What identifies a Slack mention, or one edit of it. Slack reports it as `message` and as `app_mention`, with two ids.
-pub(crate) fn mention(company: &Company, posted: &Posted, text: &str) -> Option<String> {
-    let is_slack = company.integrations.get(&posted.hook.integration)?.scheme == Scheme::Slack;
-    let kind = posted.event.as_deref().filter(|kind| is_slack && ["message", "app_mention"].contains(kind))?;
+pub(crate) fn mention(company: &Company, hook: &Hook, text: &str) -> Option<String> {
+    let is_slack = company.integrations.get(&hook.integration)?.scheme == Scheme::Slack;
+    let kind = hook.event.as_deref().filter(|kind| is_slack && ["message", "app_mention"].contains(kind))?;
     let event = json_at(text, "/event")?;
     let (post, edit) = match json_at(event, "/message") {
         Some(changed) => (changed, field(changed, "/edited/ts")?),

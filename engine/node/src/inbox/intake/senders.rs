@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use base64_simd::STANDARD;
 use coordproto::company::Scheme;
-use coordproto::record::delivery::{Hook, Posted};
+use coordproto::record::delivery::Hook;
 use hyper::HeaderMap;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
@@ -30,7 +30,7 @@ const EVENT_BYTES_MAX: usize = 100;
 /// A webhook that has all that its scheme asks for.
 pub(super) struct Read {
     /// Its record, without an id.
-    pub(super) posted: Posted,
+    pub(super) hook: Hook,
     /// What Slack wants in the reply when it checks the URL.
     pub(super) challenge: Option<String>,
 }
@@ -46,101 +46,99 @@ pub(super) fn read(
     let headers = Headers(headers);
     let content_type = headers.text("content-type").unwrap_or("");
     check_content_encoding(headers.text("content-encoding").unwrap_or(""))?;
-    let mut posted = record(integration, body, at);
-    posted.charset = body.charset(content_type)?;
-    posted.is_form = content_type.to_ascii_lowercase().starts_with("application/x-www-form-urlencoded");
+    let mut hook = record(integration, body, at);
+    hook.charset = body.charset(content_type)?;
+    hook.is_form = content_type.to_ascii_lowercase().starts_with("application/x-www-form-urlencoded");
     // A body that is not JSON names no id and no event.
-    let text = body.text(&posted)?;
+    let text = body.text(&hook)?;
     let json = || Members::of(&text);
     let id_in = |id: Option<String>| id.filter(|id| is_word(id.as_bytes()));
     let mut challenge = None;
     match scheme {
         Scheme::Github => {
-            posted.hook.sender_id = headers.word(&["x-github-delivery", "x-delivery-id"])?;
-            posted.hook.signature = Some(headers.required(&["x-hub-signature-256", "x-signature"])?);
-            posted.event = event(headers.text("x-github-event"));
+            hook.sender_id = headers.word(&["x-github-delivery", "x-delivery-id"])?;
+            hook.signature = Some(headers.required(&["x-hub-signature-256", "x-signature"])?);
+            hook.event = event(headers.text("x-github-event"));
         }
         Scheme::Jira => {
-            posted.hook.sender_id = headers.word(&["x-atlassian-webhook-identifier"])?;
-            posted.hook.signature = Some(headers.required(&["x-hub-signature"])?);
-            posted.event = event(json().text("webhookEvent").as_deref());
+            hook.sender_id = headers.word(&["x-atlassian-webhook-identifier"])?;
+            hook.signature = Some(headers.required(&["x-hub-signature"])?);
+            hook.event = event(json().text("webhookEvent").as_deref());
         }
-        Scheme::Gitlab => gitlab(&mut posted, &headers, body)?,
+        Scheme::Gitlab => gitlab(&mut hook, &headers, body)?,
         Scheme::Shopify => {
-            posted.hook.sender_id = headers.word(&["x-shopify-webhook-id"])?;
+            hook.sender_id = headers.word(&["x-shopify-webhook-id"])?;
             let name = "x-shopify-hmac-sha256";
-            posted.hook.signature = Some(digests(name, from_base64(&headers.required(&[name])?))?);
-            posted.event = event(headers.text("x-shopify-topic"));
+            hook.signature = Some(digests(name, from_base64(&headers.required(&[name])?))?);
+            hook.event = event(headers.text("x-shopify-topic"));
         }
         Scheme::Stripe => {
             let name = "stripe-signature";
             let list = headers.list(name)?;
             let all = |key| list.split(',').filter_map(move |pair| pair.trim().strip_prefix::<&str>(key));
-            posted.signed_prefix = format!("{}.", recent(name, all("t=").next().unwrap_or(""), at)?);
-            posted.hook.signature = Some(digests(name, all("v1=").map(str::to_owned))?);
+            hook.signed_prefix = format!("{}.", recent(name, all("t=").next().unwrap_or(""), at)?);
+            hook.signature = Some(digests(name, all("v1=").map(str::to_owned))?);
             let json = json();
-            posted.hook.sender_id = id_in(json.text("id"));
-            posted.event = event(json.text("type").as_deref());
+            hook.sender_id = id_in(json.text("id"));
+            hook.event = event(json.text("type").as_deref());
         }
         Scheme::Slack => {
             let name = "x-slack-signature";
             let time = "x-slack-request-timestamp";
             let digest = headers.required(&[name])?;
-            posted.hook.signature = Some(digests(name, digest.strip_prefix("v0=").map(str::to_owned))?);
-            posted.signed_prefix = format!("v0:{}:", recent(time, &headers.required(&[time])?, at)?);
+            hook.signature = Some(digests(name, digest.strip_prefix("v0=").map(str::to_owned))?);
+            hook.signed_prefix = format!("v0:{}:", recent(time, &headers.required(&[time])?, at)?);
             let json = json();
-            posted.hook.sender_id = id_in(json.text("event_id"));
+            hook.sender_id = id_in(json.text("event_id"));
             let kind = json.text("type");
             challenge = json.text("challenge").filter(|_| kind.as_deref() == Some("url_verification"));
-            posted.event = event(json.object("event").text("type").or(kind).as_deref());
+            hook.event = event(json.object("event").text("type").or(kind).as_deref());
         }
         Scheme::StandardWebhooks => {
-            standard(&mut posted, &headers)?;
-            posted.event = event(json().text("type").as_deref());
+            standard(&mut hook, &headers)?;
+            hook.event = event(json().text("type").as_deref());
         }
         other => return Err(Refusal::Signature(format!("this node cannot read the scheme {other:?}"))),
     }
-    Ok(Read { posted, challenge })
+    Ok(Read { hook, challenge })
 }
 
 /// The record of a body, without what the headers say.
-fn record(integration: &str, body: &Body<'_>, at: Timestamp) -> Posted {
-    let integration = integration.to_owned();
-    let id = String::new();
-    let mut posted = Posted::from(Hook { integration, id, sender_id: None, signature: None, body: String::new(), at });
+fn record(integration: &str, body: &Body<'_>, at: Timestamp) -> Hook {
+    let mut hook = Hook { integration: integration.to_owned(), at, ..Hook::default() };
     match std::str::from_utf8(body.sent()) {
-        Ok(text) => posted.hook.body = text.to_owned(),
-        Err(_) => posted.body_base64 = Some(STANDARD.encode_to_string(body.sent())),
+        Ok(text) => hook.body = text.to_owned(),
+        Err(_) => hook.body_base64 = Some(STANDARD.encode_to_string(body.sent())),
     }
-    posted
+    hook
 }
 
 /// GitLab sends a plain token, a signature of Standard Webhooks, or both. The signing secret may belong to either.
-fn gitlab(posted: &mut Posted, headers: &Headers<'_>, body: &Body<'_>) -> Result<(), Refusal> {
+fn gitlab(hook: &mut Hook, headers: &Headers<'_>, body: &Body<'_>) -> Result<(), Refusal> {
     // Not `X-Gitlab-Event-UUID`: events that one webhook caused share it.
-    posted.hook.sender_id = headers.word(&["webhook-id", "idempotency-key"])?;
-    posted.event = event(headers.text("x-gitlab-event"));
+    hook.sender_id = headers.word(&["webhook-id", "idempotency-key"])?;
+    hook.event = event(headers.text("x-gitlab-event"));
     let token = headers.0.get("x-gitlab-token").filter(|token| !token.is_empty());
     if token.is_none() && !headers.0.contains_key("webhook-signature") {
         return Err(missing("x-gitlab-token or webhook-signature"));
     }
-    let signed = standard(posted, headers);
+    let signed = standard(hook, headers);
     let Some(token) = token else { return signed };
-    posted.token_proof = Some(proof::token_proof(token.as_bytes(), posted, body));
+    hook.token_proof = Some(proof::token_proof(token.as_bytes(), hook, body));
     Ok(())
 }
 
 /// Adds a signature of Standard Webhooks. After an error the record is unchanged.
-fn standard(posted: &mut Posted, headers: &Headers<'_>) -> Result<(), Refusal> {
+fn standard(hook: &mut Hook, headers: &Headers<'_>) -> Result<(), Refusal> {
     let name = "webhook-signature";
     let time = "webhook-timestamp";
     let each = headers.list(name)?.split(' ').filter_map(|one| from_base64(one.strip_prefix("v1,")?));
     let signature = digests(name, each)?;
     let id = headers.required(&["webhook-id"])?;
-    posted.signed_prefix = format!("{id}.{}.", recent(time, &headers.required(&[time])?, posted.hook.at)?);
-    posted.hook.signature = Some(signature);
-    posted.hook.sender_id = Some(id);
-    posted.base64_key = true;
+    hook.signed_prefix = format!("{id}.{}.", recent(time, &headers.required(&[time])?, hook.at)?);
+    hook.signature = Some(signature);
+    hook.sender_id = Some(id);
+    hook.base64_key = true;
     Ok(())
 }
 

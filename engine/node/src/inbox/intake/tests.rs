@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coordproto::company::Company;
-use coordproto::record::delivery::Posted;
+use coordproto::record::delivery::Hook;
 use coordproto::record::keyed::Keyed;
 use hyper::header::{HeaderName, HeaderValue};
 use jiff::Timestamp;
@@ -88,13 +88,13 @@ fn time(seconds_late: i64) -> Timestamp {
 }
 
 impl Sample {
-    fn read(&self, seconds_late: i64) -> Result<Posted, Refusal> {
+    fn read(&self, seconds_late: i64) -> Result<Hook, Refusal> {
         let header = |(name, value): &(&'static str, String)| {
             (HeaderName::from_static(name), HeaderValue::from_str(value).unwrap())
         };
         let headers: HeaderMap = self.headers.iter().map(header).collect();
         let body = Body::read(self.body.as_bytes())?;
-        Ok(senders::read(self.scheme, "shop", &headers, &body, time(seconds_late))?.posted.named(1))
+        Ok(senders::read(self.scheme, "shop", &headers, &body, time(seconds_late))?.hook.named(1))
     }
 
     fn verify(&self, secret: &str) -> Result<(), String> {
@@ -103,7 +103,7 @@ impl Sample {
 }
 
 /// Verifies a record with an integration's secrets.
-fn verify(posted: &Posted, mut integration: Value) -> Result<(), String> {
+fn verify(hook: &Hook, mut integration: Value) -> Result<(), String> {
     integration["seat"] = json!("ada");
     let document = json!({"name": "acme", "integrations": {"shop": integration}, "roles": {"ada": {}}});
     let applied = Applied {
@@ -113,7 +113,7 @@ fn verify(posted: &Posted, mut integration: Value) -> Result<(), String> {
         company: Company::adopt(&document).unwrap(),
         values: Values::new(BTreeMap::new(), Arc::new(|_| None)),
     };
-    proof::recipient(&applied, posted, &Body::read(posted.hook.body.as_bytes()).unwrap()).map(drop)
+    proof::recipient(&applied, hook, &Body::read(hook.body.as_bytes()).unwrap()).map(drop)
 }
 
 fn wrong() -> Result<(), String> {
@@ -123,12 +123,12 @@ fn wrong() -> Result<(), String> {
 #[test]
 fn each_sender_is_verified_with_its_id_and_its_event() {
     for sample in samples() {
-        let mut posted = sample.read(0).unwrap();
-        let names = [&posted.hook.sender_id, &posted.event].map(|name| name.as_deref().unwrap_or(""));
+        let mut hook = sample.read(0).unwrap();
+        let names = [&hook.sender_id, &hook.event].map(|name| name.as_deref().unwrap_or(""));
         assert_eq!(names, sample.names);
         assert_eq!((sample.verify(sample.secret), sample.verify("b3RoZXI=")), (Ok(()), wrong()), "{sample:?}");
-        posted.hook.body.push(' ');
-        assert_eq!(verify(&posted, json!({"signing_secret": sample.secret})), wrong(), "{sample:?}");
+        hook.body.push(' ');
+        assert_eq!(verify(&hook, json!({"signing_secret": sample.secret})), wrong(), "{sample:?}");
     }
     let [_, jira, ..] = samples();
     let created = Sample { body: r#"{"webhookEvent":"jira:issue_created"}"#, ..jira };

@@ -3,7 +3,7 @@
 //! Uses the event's body. Tests: `inbox/tests/threads.rs`.
 
 use coordproto::company::{Company, is_own_slack_post};
-use coordproto::record::delivery::Posted;
+use coordproto::record::delivery::Hook;
 
 use super::senders::field;
 
@@ -39,9 +39,9 @@ pub(crate) enum ThreadEventKind {
 }
 
 /// `None` for an event to which `follow_threads` does not apply, such as a direct message or a reaction.
-pub(crate) fn of(company: &Company, posted: &Posted, body: &str) -> Option<ThreadEvent> {
-    let integration = company.integrations.get(&posted.hook.integration)?;
-    let event = posted.event.as_deref().filter(|_| integration.follow_threads)?;
+pub(crate) fn of(company: &Company, hook: &Hook, body: &str) -> Option<ThreadEvent> {
+    let integration = company.integrations.get(&hook.integration)?;
+    let event = hook.event.as_deref().filter(|_| integration.follow_threads)?;
     let at = |pointer: &str| field(body, pointer);
     let is_direct = || at("/event/channel_type").is_some_and(|kind| DIRECT.contains(&kind.as_str()));
     if !["message", "app_mention"].contains(&event) || is_direct() {

@@ -28,7 +28,7 @@ async fn resting() -> (Fleet, Task<()>) {
 async fn announced_delivery_needs_no_index_and_comes_after_one_whose_announcement_was_lost() {
     let (fleet, _working) = resting().await;
     let indexes = count(&fleet, Verb::Index, Fault::None);
-    on!(&fleet.plane, store => store.inbox().send("ada", &delivery("lost")).await).unwrap();
+    on!(&fleet.plane, store => store.inbox().send("ada", None, &delivery("lost")).await).unwrap();
     fleet.send(&["heard"]).await;
     fleet.env.sleep(Duration::from_secs(1)).await;
     assert_eq!((fleet.turns.lock().concat(), indexes()), (vec!["lost".to_owned(), "heard".to_owned()], 0));
@@ -52,7 +52,7 @@ async fn only_delivery_is_read_beside_the_ledger_and_the_pause_unless_another_ca
     fleet.env.sleep(Duration::from_secs(1)).await;
     assert_eq!(*reads.lock(), ["t_inbox", "t_ledger", "t_positions"].map(|bucket| (began, bucket.to_owned())));
 
-    on!(&fleet.plane, store => store.inbox().send("ada", &delivery("a")).await).unwrap();
+    on!(&fleet.plane, store => store.inbox().send("ada", None, &delivery("a")).await).unwrap();
     fleet.send(&["b"]).await;
     fleet.until("both have left", async || fleet.is_empty().await).await;
     fleet.send(&["b"]).await;
@@ -129,8 +129,8 @@ async fn shared_look_that_times_out_is_repeated_once_for_all_seats() {
 async fn announced_delivery_that_another_holder_has_begun_is_no_first_attempt() {
     let (fleet, _working) = resting().await;
     on!(&fleet.plane, store => {
-        store.inbox().send("ada", &delivery("a")).await.unwrap();
-        store.inbox().begin(&store.inbox().failed_turns("ada").await.unwrap(), "a", 7).await.unwrap();
+        store.inbox().send("ada", None, &delivery("a")).await.unwrap();
+        store.inbox().change_failures(&store.inbox().failures("ada").await.unwrap(), |counts| counts.begin("a", 7)).await.unwrap();
     });
     fleet.send(&["b"]).await;
     fleet.until("both are worked", async || fleet.is_empty().await).await;

@@ -15,9 +15,9 @@ impl Fleet {
         outcome.set_error("it broke");
         let entry = Entry::Called { result: CallResult::Ok, text: "done".to_owned() };
         on!(&self.plane, store => {
-            let row = store.inbox().delivery("ada", id).await.unwrap().unwrap().row;
+            let row = store.inbox().delivery("ada", id).await.unwrap().unwrap();
             store.inbox().add_entry("ada", &turn.id, 0, &entry).await.unwrap();
-            store.inbox().give_up_turn(&row, &outcome, Some(&turn)).await.unwrap();
+            store.inbox().give_up(&row, &outcome, Some(&turn)).await.unwrap();
         });
         turn
     }

@@ -64,7 +64,7 @@ async fn post_of_the_slack_app_itself_starts_a_turn_only_with_own_posts() {
 async fn webhook_that_matches_an_ignore_rule_gets_no_turn_and_is_counted() {
     let door = Door::new().await;
     let (fleet, control) = (&door.fleet, door.control.clone());
-    let _verifying = tasks::spawn(async move { ingress::run(&control).await });
+    let _verifying = tasks::spawn(async move { verify_webhooks(&control).await });
     let kept = [r#"{"sender":{"login":"eve"}}"#, "user=8", "plain"];
     let ignored = [r#"{"sender":{"login":"ada[bot]"}}"#, "payload=%7B%22user%22%3A7%7D", "text=a+b&user=7"];
     for body in kept.iter().chain(&ignored) {

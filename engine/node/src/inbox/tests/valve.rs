@@ -43,7 +43,8 @@ impl Capped {
     fn inboxes(&self, max_concurrent: usize) -> Inboxes {
         let (env, plane, runtime) = (&self.fleet.env, &self.fleet.plane, &self.fleet.runtime);
         let (env, began, waits) = (env.clone(), self.began, self.waits.clone());
-        let mut inboxes = Inboxes::with_waits(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, None);
+        let mut inboxes =
+            Inboxes::new(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, self.fleet.skips());
         Arc::get_mut(&mut inboxes.0).unwrap().clock = Box::new(move || Timestamp::UNIX_EPOCH + env.now().since(began));
         inboxes
     }

@@ -74,7 +74,7 @@ impl Door {
     /// Verifies and works all that waits. Returns the texts that the seat got.
     pub(super) async fn handled(&self) -> Vec<String> {
         let (fleet, control) = (&self.fleet, self.control.clone());
-        let _verifying = tasks::spawn(async move { ingress::run(&control).await });
+        let _verifying = tasks::spawn(async move { verify_webhooks(&control).await });
         let hooks = async || on!(&fleet.plane, store => store.inbox().hooks(0, 99).await).unwrap();
         fleet.until("they are verified", async || hooks().await.is_empty()).await;
         let seat = Seat::new("ada", 1, []);
@@ -117,7 +117,7 @@ async fn retry_days_later_runs_no_second_turn() {
 async fn retry_leaves_an_event_and_a_forged_webhook_does_not() {
     let (door, id) = (Door::new().await, ("x-github-delivery", "1"));
     let (fleet, control) = (&door.fleet, door.control.clone());
-    let _verifying = tasks::spawn(async move { ingress::run(&control).await });
+    let _verifying = tasks::spawn(async move { verify_webhooks(&control).await });
     let events = async || door.skipped().await;
     assert_eq!(door.post("a", &[id, ("x-signature", "00")], b"forged").await, Ok(Received::Stored));
     door.signed("a", &[id], b"first").await;
@@ -179,7 +179,7 @@ async fn body_that_came_while_the_claims_were_away_is_delivered_and_becomes_the_
     door.signed("a", &[], b"firing").await;
     assert_eq!(door.handled().await, ["firing"]);
     fleet.store.choose(|call| if call.bucket.ends_with("claims") { Fault::DropRequest } else { Fault::None });
-    let verifying = tasks::spawn(async move { ingress::run(&control).await });
+    let verifying = tasks::spawn(async move { verify_webhooks(&control).await });
     door.signed("a", &[], b"resolved").await;
     fleet.until("it is delivered", async || !fleet.is_empty().await).await;
     drop(verifying);
@@ -196,7 +196,7 @@ async fn same_body_verified_after_a_much_later_one_still_runs() {
     on!(&door.fleet.plane, store => store.inbox().remove(&early).await).unwrap();
     door.wait(10);
     door.signed("a", &[], b"ping").await;
-    ingress::receive(&door.fleet.plane, &early.record).await.unwrap();
+    receive(&door.fleet.plane, &early.record).await;
     assert_eq!(door.handled().await, ["ping"; 2]);
 }
 

@@ -128,7 +128,7 @@ impl Asker<'_> {
         let message = without_imitations(message.into());
         let text = format!("[{id}: your reply goes to {seat} as the answer.]\n{message}");
         let ask = Delivery { id: id.to_owned(), from: format!("{FROM_SEAT}{seat}"), text, at };
-        let why = match on!(plane, store => store.inbox().offer_in(asked, self.conversation, &ask).await) {
+        let why = match on!(plane, store => store.inbox().offer(asked, self.conversation, &ask).await) {
             Ok(Offered::Stored(announcement)) => {
                 post::announce(plane, &post::subject(asked), announcement).await;
                 return Ok(());

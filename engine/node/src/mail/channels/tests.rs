@@ -53,9 +53,7 @@ impl Fleet {
     }
 
     async fn waiting(&self, seat: &str, id: &str) -> Option<Delivery> {
-        on!(&self.plane, store => store.inbox().delivery(seat, id).await)
-            .unwrap()
-            .map(|found| found.row.record.delivery)
+        on!(&self.plane, store => store.inbox().delivery(seat, id).await).unwrap().map(|found| found.record.delivery)
     }
 
     async fn answer(&self) -> Option<String> {
@@ -240,7 +238,7 @@ async fn full_inbox_refuses_an_ask_and_takes_an_answer() {
     let ask = fleet.waiting("bob", ASK).await.unwrap();
     for nth in 1..coordproto::record::delivery::RECORDS_MAX {
         let other = Delivery { id: nth.to_string(), text: String::new(), ..ask.clone() };
-        on!(&fleet.plane, store => store.inbox().send("eve", &other).await).unwrap();
+        on!(&fleet.plane, store => store.inbox().send("eve", None, &other).await).unwrap();
     }
     // An offer learns of other writers from the revision of its own write. The open work of `ada` is a record too.
     fleet.ask("call-2").await.unwrap();

@@ -87,7 +87,7 @@ impl Fleet {
 
     /// Sends a message through a node, and returns the key of its stored value.
     async fn sealed_with(&self, node: &Node, id: &str) -> Option<String> {
-        assert_eq!(node.store.inbox().send("ada", &message(id, "hush")).await, Ok(true));
+        assert!(matches!(node.store.inbox().send("ada", None, &message(id, "hush")).await, Ok(Some(_))));
         let stored = self.inbox().await.get(&Waiting::key_of(("ada", id)).unwrap()).await;
         sealed_with(&stored.unwrap().unwrap().value.unwrap()).map(str::to_owned)
     }
@@ -123,7 +123,7 @@ impl Node {
     }
 
     async fn text(&self, id: &str) -> Result<String, Answer> {
-        Ok(self.store.inbox().delivery("ada", id).await?.unwrap().row.record.delivery.text)
+        Ok(self.store.inbox().delivery("ada", id).await?.unwrap().record.delivery.text)
     }
 }
 
@@ -199,7 +199,7 @@ async fn new_secret_locks_no_node_out_and_the_old_wrap_leaves_last() {
     let stranger = fleet.started("n5", cluster(&["other"]), &[]).await;
     assert_eq!((stranger.missing(), stranger.record().await.unwrap().keys.len()), (vec![key], 1));
     assert!(matches!(stranger.text("m1").await, Err(Answer::Unknown(_))));
-    assert!(matches!(stranger.store.inbox().send("ada", &message("m2", "hush")).await, Err(Answer::Unknown(_))));
+    assert!(matches!(stranger.store.inbox().send("ada", None, &message("m2", "hush")).await, Err(Answer::Unknown(_))));
     assert_eq!(stranger.keyring.seal("config", b"{}"), Err(SealError::NoKey));
 }
 
@@ -217,7 +217,7 @@ async fn listed_key_seals_once_every_live_node_has_it() {
     let other = Key { id: key.id.clone(), ..generate().unwrap() };
     let wrong = fleet.started("n3", Source::default(), &[&other]).await;
     assert!(wrong.missing().contains(&key.id));
-    assert!(wrong.store.inbox().send("ada", &message("m3", "hush")).await.is_err());
+    assert!(wrong.store.inbox().send("ada", None, &message("m3", "hush")).await.is_err());
     assert_eq!(wrong.keyring.seal("secret:A", b"hush"), Err(SealError::NoKey), "no other node would open it");
 }
 
@@ -334,20 +334,20 @@ async fn largest_plain_message_is_accepted_sealed_and_can_become_a_dead_letter()
     let (fleet, key) = (Fleet::new(), Key { id: "k".repeat(64), ..generate().unwrap() });
     let (plain, _presence) = fleet.process("p", json!({"key_ids": [key.id]})).await;
     let node = fleet.started("n1", Source::default(), &[&key]).await;
-    let empty = Waiting { seat: "ada".to_owned(), delivery: message("m1", "") }.encode().len();
+    let empty = Waiting::new("ada", None, message("m1", "")).encode().len();
     let text = "x".repeat(VALUE_BYTES_MAX - (16 << 10) - empty);
     assert!(matches!(
-        plain.inbox().send("ada", &message("m0", &format!("{text}x"))).await,
+        plain.inbox().send("ada", None, &message("m0", &format!("{text}x"))).await,
         Err(Answer::BadArgument(_))
     ));
-    assert_eq!(node.store.inbox().send("ada", &message("m1", &text)).await, Ok(true));
+    assert!(matches!(node.store.inbox().send("ada", None, &message("m1", &text)).await, Ok(Some(_))));
     assert!(plain.inbox().delivery("ada", "m1").await.is_err(), "it is sealed");
 
     let (row, mut outcome) =
         (node.store.inbox().waiting("ada", 1).await.unwrap(), Outcome::new(End::DeadLetter, Timestamp::MAX));
     outcome.set_error(&"\u{1}".repeat(4000));
     outcome.set_reply("r".repeat(100_000));
-    node.store.inbox().give_up_turn(&row[0], &outcome, None).await.unwrap();
+    node.store.inbox().give_up(&row[0], &outcome, None).await.unwrap();
     assert_eq!(node.store.inbox().replay("ada", "m1").await, Ok(true));
     assert_eq!(node.text("m1").await.unwrap(), text);
 }

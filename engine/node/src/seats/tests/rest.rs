@@ -8,11 +8,12 @@ use super::bursts::record;
 use super::*;
 use crate::cluster::monitor::{self, Joined, Monitor};
 use crate::control::{self, Control};
-use crate::duties::gauges;
-use crate::inbox::{Inboxes, ingress, maintenance, schedule};
+use crate::duties::{Parts, gauges, ingress, maintenance, schedule};
+use crate::inbox::{Inboxes, Skips};
 use crate::local::Local;
 use crate::mcp::Servers;
 use crate::observe::faults::Faults;
+use crate::observe::waits::Waits;
 use crate::seal::Keyring;
 use crate::turn::{self, Turns};
 
@@ -31,14 +32,15 @@ async fn start_rest(fleet: &Fleet, node: &Node, dir: &TempDir, name: &str) -> (T
     let (reconciler, control): (_, Control) = control::new(deps, control::Options::new(name));
     let (monitor, _) = start_monitor(fleet, node, &local, name);
     let gauges = start_gauges(fleet, &plane, control.watch()).await;
-    let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), 4);
-    let turns = Turns::new(turn::Options { env, plane, local, runtime, servers });
+    let skips = Skips::new(&env, &plane, &local);
+    let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), 4, Waits::new(env.clone()), skips);
+    let turns = Turns::new(Faults::new(env.clone()), turn::Options { env, plane, local, runtime, servers });
     let running = async move {
         let _parts = (monitor, gauges);
         let reconcile = async { reconciler.run().await.unwrap() };
-        let duties =
-            async { tokio::join!(ingress::run(&control), schedule::run(&control), maintenance::run(&control)) };
-        tokio::join!(reconcile, duties, inboxes.run());
+        let (parts, _runs) = Parts::of(&control);
+        let duties = async { tokio::join!(ingress::run(&parts), schedule::run(&parts), maintenance::run(&parts)) };
+        tokio::join!(reconcile, duties, inboxes.run(&parts.faults.lossy));
     };
     (tasks::spawn(running), turns)
 }

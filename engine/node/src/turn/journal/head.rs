@@ -36,13 +36,13 @@ pub(super) struct Known {
 
 impl Known {
     pub(super) fn turns(&self) -> impl Iterator<Item = &Turn> {
-        self.head.iter().flat_map(|head| head.record.turns())
+        self.head.iter().flat_map(|head| &head.record.turns)
     }
 
     /// Drops the changes that are not stored.
     fn learn(&mut self, head: Option<Row<Head>>, token: u64) {
         let others = head.iter().filter(|head| head.record.token != token);
-        self.inherited = others.flat_map(|head| head.record.turns()).map(|turn| turn.id.clone()).collect();
+        self.inherited = others.flat_map(|head| &head.record.turns).map(|turn| turn.id.clone()).collect();
         self.head = head.map(Box::new);
         self.reads += 1;
     }
@@ -65,7 +65,7 @@ impl Journal<'_> {
         let _alone = requests.lock().await;
         if known.lock().head.is_none() {
             let mut head = on!(self.plane, store => store.inbox().journal(seat).await)?;
-            for ended in Vec::from_iter(head.record.all_ended().cloned()) {
+            for ended in head.record.ended.clone() {
                 on!(self.plane, store => store.inbox().remove_entries(seat, &ended).await)?;
                 head.record.set_ended(&ended, false);
             }

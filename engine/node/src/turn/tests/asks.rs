@@ -62,11 +62,12 @@ fn heard(provider: &Provider, seat: &str) -> Vec<String> {
 
 impl Fleet {
     pub(super) async fn holding(&self, token: u64, seats: &[&str], company: &Value) -> Holder {
-        let Node { turns, runtime, plane, .. } = self.node(&format!("n{token}"), company).await;
+        let Node { turns, runtime, plane, local, waits, .. } = self.node(&format!("n{token}"), company).await;
         let env = &self.env;
         let brakes = Brakes::new(env.clone(), plane.clone(), Changes::new(env.clone(), plane.clone()));
         let agents = Agents { turns, brakes, activity: Activity::new(env.clone()) };
-        let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime, 4);
+        let inboxes =
+            Inboxes::new(env.clone(), plane.clone(), runtime, 4, waits, inbox::Skips::new(env, &plane, &local));
         let work = |handle: &&str| {
             let (inboxes, agents, seat) = (inboxes.clone(), agents.clone(), Seat::new(*handle, token, []));
             tasks::spawn(async move { inboxes.work(&seat, &agents).await })

@@ -1,6 +1,6 @@
 //! The requests of a whole turn, and what rides in a burst. `tests/costs.txt` has the rows.
 
-use coordproto::record::history::Remembered;
+use coordproto::record::history::History;
 use coordproto::record::outcome::End;
 use coordproto::window::Windows;
 use engine::store::faulty::Verb;
@@ -163,11 +163,12 @@ async fn turn_with_a_key_costs_one_read_more_at_any_number_of_conversations() {
     let (fleet, provider) = (Fleet::new(), model().await);
     let (_holder, plane) = (fleet.holder(1, &fleet.with_mail(&provider.url)).await, fleet.plane("sender").await);
     turn(&fleet, &plane, "call first", "entry").await;
-    let histories = fleet.join("earlier").await.histories().remembered();
+    let earlier = fleet.join("earlier").await;
+    let histories = earlier.histories();
     for conversations in [0..100, 100..10_000] {
         let count = conversations.end;
         for key in conversations {
-            histories.put(&Remembered::new("ada", Some(&key.to_string().parse().unwrap()))).await.unwrap();
+            histories.put(&History::new("ada", Some(&key.to_string().parse().unwrap()))).await.unwrap();
         }
         for (text, last) in [("say", "wait"), ("call", "entry")] {
             let plain = turn(&fleet, &plane, &format!("{text} {count}"), last).await.len();

@@ -30,7 +30,7 @@ impl Fleet {
     }
 
     async fn replies_in_history(&self) -> Vec<String> {
-        let history = self.join("reader").await.histories().get("ada").await.unwrap();
+        let history = self.join("reader").await.histories().get(("ada", None)).await.unwrap();
         history.into_iter().flat_map(|row| row.record.exchanges).map(|exchange| exchange.replied).collect()
     }
 }

@@ -49,8 +49,8 @@ async fn empty_reply_in_a_stored_history_does_not_fail_the_next_message() {
     })
     .await;
     let fleet = Fleet::new();
-    let (node, mut past) = (fleet.node("n1", &company(&provider.url)).await, History::new("ada"));
-    past.push(Exchange { at: fleet.env.wall(), asked: "one".to_owned(), replied: String::new() });
+    let (node, mut past) = (fleet.node("n1", &company(&provider.url)).await, History::new("ada", None));
+    past.exchanges.push(Exchange { at: fleet.env.wall(), asked: "one".to_owned(), replied: String::new() });
     on!(&node.plane, store => store.histories().put(&past).await).unwrap();
     assert_eq!(node.says(&seat("ada"), "two").await, done("yes"));
     assert_eq!(provider.requests()[0].body["messages"].as_array().unwrap().len(), 4);

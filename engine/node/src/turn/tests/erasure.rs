@@ -22,7 +22,7 @@ async fn erasure_takes_asks_dead_letters_and_replies_and_no_id_runs_again() {
     let (company, store) = (colleagues(&provider.url), fleet.join("reader").await);
     fleet.send_in(Some("a"), "dead").await;
     let letter = store.inbox().delivery("ada", "dead").await.unwrap().unwrap();
-    store.inbox().give_up(&letter.row, "it broke", fleet.env.wall()).await.unwrap();
+    store.inbox().give_up(&letter, &Outcome::dead_letter("it broke", fleet.env.wall()), None).await.unwrap();
     let _ada = fleet.holding(1, &["ada"], &company).await;
     fleet.send_in(Some("a"), "worked").await;
     fleet.send_in(Some("b"), "other").await;
@@ -36,7 +36,7 @@ async fn erasure_takes_asks_dead_letters_and_replies_and_no_id_runs_again() {
     }
     let channels = fleet.at_rest(&fleet.holding(2, &["bob"], &company).await).await;
     assert!(channels.iter().all(|channel| !channel.is_open()));
-    let histories = store.histories().remembered().list().await.unwrap();
+    let histories = store.histories().list().await.unwrap();
     assert_eq!(
         Vec::from_iter(histories.iter().map(|row| row.record.conversation.as_ref().unwrap().as_str())),
         ["b"; 2]

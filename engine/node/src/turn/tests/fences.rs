@@ -96,7 +96,7 @@ async fn new_holder_yields_to_what_an_earlier_one_did_late() {
     }
 
     // The earlier holder ends its turn, too.
-    let row = on!(&old.1, store => store.inbox().delivery("ada", "a").await).unwrap().unwrap().row;
+    let row = on!(&old.1, store => store.inbox().delivery("ada", "a").await).unwrap().unwrap();
     on!(&old.1, store => store.inbox().remove(&row).await).unwrap();
     old.journal().close(1).await.unwrap();
     assert!(matches!(open(&mut Holder::new(&fleet, 3).await.journal()).await, Err(Stop::Overtaken)));

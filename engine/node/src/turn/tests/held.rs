@@ -51,8 +51,8 @@ impl Fleet {
         let (seat, waits) = (Seat::new("ada", token, []), Waits::new(env.clone()));
         let brakes = Brakes::new(env.clone(), plane.clone(), Changes::new(env.clone(), plane.clone()));
         let agents = Agents { turns: node.turns.clone(), brakes, activity: Activity::new(env.clone()) };
-        let (skips, held) = (Some(inbox::Skips::new(&env, &plane, &node.local)), seat.clone());
-        let inboxes = Inboxes::with_waits(env, plane, node.runtime.clone(), 4, waits.clone(), skips);
+        let (skips, held) = (inbox::Skips::new(&env, &plane, &node.local), seat.clone());
+        let inboxes = Inboxes::new(env, plane, node.runtime.clone(), 4, waits.clone(), skips);
         let working = tasks::spawn(async move { inboxes.work(&held, &agents).await });
         Holder { node, seat, waits, working }
     }
@@ -96,7 +96,7 @@ impl Fleet {
     /// Waits until no turn is open, and all entries are gone.
     pub(super) async fn until_journal_is_gone(&self) {
         self.within(SOON).until("the entries are gone", async || self.entries().await == 0).await;
-        assert_eq!(self.join("reader").await.inbox().journal("ada").await.unwrap().record.turn, None);
+        assert_eq!(self.join("reader").await.inbox().journal("ada").await.unwrap().record.turns, []);
     }
 }
 

@@ -186,9 +186,9 @@ async fn last_answer_in_the_journal_is_neither_asked_nor_remembered_twice() {
         if closes { Fault::DropRequest } else { Fault::None }
     });
     let plane = &first.plane;
-    let waiting = on!(plane, store => store.inbox().delivery("ada", "a").await).unwrap().unwrap().row.record.delivery;
-    let none = on!(plane, store => store.inbox().failed_turns("ada").await).unwrap();
-    on!(plane, store => store.inbox().begin(&none, "a", 1).await).unwrap();
+    let waiting = on!(plane, store => store.inbox().delivery("ada", "a").await).unwrap().unwrap().record.delivery;
+    let none = on!(plane, store => store.inbox().failures("ada").await).unwrap();
+    on!(plane, store => store.inbox().change_failures(&none, |counts| counts.begin("a", 1)).await).unwrap();
     let (seat, deliveries) = (seat("ada"), [waiting]);
     tokio::select! {
         ended = first.attempt(&seat, None, &deliveries) => panic!("{ended:?}"),
@@ -197,7 +197,7 @@ async fn last_answer_in_the_journal_is_neither_asked_nor_remembered_twice() {
     fleet.store.choose(|_| Fault::None);
     let next = fleet.holder(2, &company).await;
     assert_eq!(fleet.outcome("a").await.reply.as_deref(), Some("sent"));
-    let past = history::read(&next.node.plane, &next.seat, None).await.unwrap().record.history.exchanges;
+    let past = history::read(&next.node.plane, &next.seat, None).await.unwrap().record.exchanges;
     assert_eq!((fleet.calls().len(), provider.requests().len(), past.len()), (1, 2, 1));
 }
 

@@ -114,7 +114,7 @@ async fn answer_that_was_sent_during_the_backup_reaches_its_asker_after_a_restor
     configure(&node, "Acme", &provider.url).await;
     node.must(&["seats", "pause", "beta", "--why", "a test"], "").await;
     let ask = Delivery { id: ASK.into(), from: "seat:alpha".into(), text: "How many?".into(), at: store.now() };
-    store.inbox().send("beta", &ask).await.unwrap();
+    store.inbox().send("beta", None, &ask).await.unwrap();
     let answered = Channel { messages: 2, closed_at: Some(ask.at), ..Channel::open(ASK, "alpha", "beta", ask.at) };
     store.channels().put(&answered).await.unwrap();
     node.must(&["backup", text(&backup)], "").await;

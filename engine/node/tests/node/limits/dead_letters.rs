@@ -5,6 +5,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use coordproto::record::delivery::{Delivery, Waiting};
+use coordproto::record::outcome::Outcome;
 use engine::broker::{Lookup, resolve};
 use engine::env::Env;
 use engine::slots::table::Row;
@@ -44,9 +45,10 @@ impl Letters {
         let store = async |nth: usize| {
             let delivery =
                 Delivery { id: id(nth), from: "a trial".to_owned(), text: "x".repeat(bytes), at: env.wall() };
-            let (row, by) =
-                (Row { record: Waiting { seat: "ada".to_owned(), delivery }, revision: 1 }, env.now() + SOON);
-            while let Err(unknown) = fleet.inbox().give_up(&row, "it broke", env.wall()).await {
+            let (row, by) = (Row { record: Waiting::new("ada", None, delivery), revision: 1 }, env.now() + SOON);
+            while let Err(unknown) =
+                fleet.inbox().give_up(&row, &Outcome::dead_letter("it broke", env.wall()), None).await
+            {
                 assert!(env.now() < by, "{unknown}");
             }
         };

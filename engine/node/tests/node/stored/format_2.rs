@@ -3,7 +3,7 @@
 use coordproto::record::brake::{AtWork, Brake, Ended};
 use coordproto::record::budget::BudgetRecord;
 use coordproto::record::change::{Change, Journal, Kind};
-use coordproto::record::delivery::{DeadLetter, Delivery, FailedTurns, Hook, Waiting};
+use coordproto::record::delivery::{DeadLetter, Delivery, Failures, Hook, Waiting};
 use coordproto::record::history::{Exchange, History};
 use coordproto::record::kept::{EarlierActivation, Keep, Trial, TrialRecord};
 use coordproto::record::position::Eviction;
@@ -22,7 +22,9 @@ pub(crate) async fn read(sample: &Sample, fleet: &Coordination) {
     changes(sample, fleet).await;
 
     let exchanges = vec![Exchange { at: AT, asked: "Open?".into(), replied: "Yes.".into() }];
-    let history = History { handle: "ada".into(), token: 3, exchanges };
+    let mut history = History::new("ada", None);
+    history.token = 3;
+    history.exchanges = exchanges;
     sample.check("histories", &["ada"], records(fleet.histories().list().await.unwrap()), vec![history]);
 
     let eviction = Eviction { node: "n9".into(), by: "ops".into(), reason: "lost".into(), at: AT };
@@ -63,7 +65,7 @@ fn delivery(id: &str) -> Delivery {
 }
 
 fn waiting(id: &str) -> Waiting {
-    Waiting { seat: "ada".into(), delivery: delivery(id) }
+    Waiting::new("ada", None, delivery(id))
 }
 
 async fn inbox(sample: &Sample, fleet: &Coordination) {
@@ -71,15 +73,32 @@ async fn inbox(sample: &Sample, fleet: &Coordination) {
     let found = records(inbox.waiting("ada", 10).await.unwrap());
     sample.check("inbox", &["wait.ada.m2", "wait.ada.m1"], found, vec![waiting("m2"), waiting("m1")]);
 
-    let dead =
-        DeadLetter { seat: "ada".into(), delivery: delivery("m3"), error: "status 500".into(), given_up_at: LATER };
+    let dead = DeadLetter {
+        seat: "ada".into(),
+        delivery: delivery("m3"),
+        error: "status 500".into(),
+        given_up_at: LATER,
+        turn: None,
+        outcome: None,
+        conversation: None,
+    };
     sample.check("inbox", &["dead.ada.m3"], records(inbox.dead_letters().await.unwrap()), vec![dead]);
 
-    let failed = FailedTurns { seat: "ada".into(), first: "m2".into(), turns: [7, 8].into() };
-    sample.check("inbox", &["failed.ada"], inbox.failed_turns("ada").await.unwrap().record, failed);
+    let mut failed = Failures::none("ada");
+    failed.begin("m2", 7);
+    failed.begin("m2", 8);
+    sample.check("inbox", &["failed.ada"], inbox.failures("ada").await.unwrap().record, failed);
 
     let (sender_id, signature) = (Some("d1".into()), Some("sha256=00".into()));
-    let hook = Hook { integration: "shop".into(), id: "h1".into(), sender_id, signature, body: "order".into(), at: AT };
+    let hook = Hook {
+        integration: "shop".into(),
+        id: "h1".into(),
+        sender_id,
+        signature,
+        body: "order".into(),
+        at: AT,
+        ..Hook::default()
+    };
     sample.check("inbox", &["hook.shop.h1"], records(inbox.hooks(0, 10).await.unwrap()), vec![hook]);
 }
 
@@ -112,8 +131,8 @@ async fn changes(sample: &Sample, fleet: &Coordination) {
 /// New deliveries queue behind the stored ones.
 pub(crate) async fn continue_work(fleet: &Coordination) {
     let inbox = fleet.inbox();
-    assert!(!inbox.send("ada", &delivery("m1")).await.unwrap(), "a repeated id is a duplicate");
+    assert!(inbox.send("ada", None, &delivery("m1")).await.unwrap().is_none(), "a repeated id is a duplicate");
     assert!(inbox.replay("ada", "m3").await.unwrap());
-    assert!(inbox.send("ada", &delivery("m0")).await.unwrap());
+    assert!(inbox.send("ada", None, &delivery("m0")).await.unwrap().is_some());
     assert_eq!(records(inbox.waiting("ada", 10).await.unwrap()), ["m2", "m1", "m3", "m0"].map(waiting));
 }

@@ -123,7 +123,7 @@ async fn configuration(sample: &Sample, fleet: &Coordination, keyring: &Keyring)
 }
 
 async fn conversations(sample: &Sample, fleet: &Coordination) {
-    let (inbox, history) = (fleet.inbox(), fleet.histories().get("ada").await.unwrap().unwrap().record);
+    let (inbox, history) = (fleet.inbox(), fleet.histories().get(("ada", None)).await.unwrap().unwrap().record);
     let said = history.exchanges.iter().map(|said| (said.asked.lines().last().unwrap(), &*said.replied)).collect();
     sample.check("histories", &["ada"], said, vec![("first message", "noted"), ("order 1", "noted")]);
     for key in ["ada=7Cmsg-", "ada=7Chook-"].map(|prefix| sample.key("ledger", prefix)) {
@@ -145,14 +145,14 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
         );
     }
     for seat in ["ada", "cyd", "dee"] {
-        sample.check_whole("inbox", &format!("failed.{seat}"), inbox.failed_turns(seat).await.unwrap().record);
+        sample.check_whole("inbox", &format!("failed.{seat}"), inbox.failures(seat).await.unwrap().record);
     }
     let dead = records(inbox.dead_letters().await.unwrap());
     sample.check("inbox", &[sample.key("inbox", "dead.dee.")], &*dead[0].delivery.text, "refused message");
 
     let head = inbox.journal("cyd").await.unwrap().record;
     sample.check_whole("inbox", "journal.cyd", &head);
-    let turn = head.turn.unwrap().id;
+    let turn = head.turns[0].id.clone();
     let (entries, ask) = (inbox.entries("cyd", &turn).await.unwrap(), format!("ask-{turn}-1"));
     let [Entry::Round(round), Entry::Called { text, .. }] = &entries[..] else { panic!("{entries:?}") };
     sample.check("inbox", &[&format!("entry.cyd.{turn}.0")], &*round.answer.calls[0].name, "ask_seat");

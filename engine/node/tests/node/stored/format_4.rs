@@ -81,7 +81,7 @@ async fn leases(sample: &Sample, fleet: &Coordination, presence: u64) {
 
 async fn conversations(sample: &Sample, fleet: &Coordination) {
     let [t1, t2, t3] = ["t1", "t2", "t3"].map(|key| Some(key.parse::<ConversationKey>().unwrap()));
-    let history = fleet.histories().remembered().get(("bob", t1.as_ref())).await.unwrap().unwrap().record.history;
+    let history = fleet.histories().get(("bob", t1.as_ref())).await.unwrap().unwrap().record;
     sample.check(
         "histories",
         &["conversation.bob.t1"],
@@ -93,12 +93,12 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
     sample.check("ledger", &[key], &outcome.conversation, &t1);
 
     let inbox = fleet.inbox();
-    let waiting = inbox.waiting_letters("bob", 10).await.unwrap();
-    let keys = waiting.iter().map(|letter| &letter.conversation).collect();
+    let waiting = inbox.waiting("bob", 10).await.unwrap();
+    let keys = waiting.iter().map(|letter| &letter.record.conversation).collect();
     sample.check("inbox", &[sample.key("inbox", "wait.bob.msg")], keys, vec![&t3, &t1]);
-    sample.check_whole("inbox", "failed.bob", inbox.failed_turns("bob").await.unwrap().record);
+    sample.check_whole("inbox", "failed.bob", inbox.failures("bob").await.unwrap().record);
     let dead = inbox.dead_letter("dee", &inbox.dead_ids("dee").await.unwrap()[0]).await.unwrap().unwrap();
-    assert_eq!(dead.conversation, t2);
+    assert_eq!(dead.record.conversation, t2);
     let chain = fleet.channels().chains().list().await.unwrap().remove(0).record;
     sample.check("channels", &[sample.key("channels", "chain.")], (chain.asks.len(), &chain.conversation), (1, &t3));
     let work = fleet.conversations().open_work().get(("cyd", &chain.id, t3.as_ref())).await.unwrap().unwrap().record;

@@ -27,7 +27,7 @@ pub(super) async fn read(format: &str, of_eve: u64) -> (Sample, Coordination) {
     let (sample, fleet) = Box::pin(format_4::read(format, 1265 + of_eve, 12)).await;
     Box::pin(open_turns(&sample, &fleet)).await;
 
-    let history = fleet.histories().remembered().get(("eve", None)).await.unwrap().unwrap().record;
+    let history = fleet.histories().get(("eve", None)).await.unwrap().unwrap().record;
     let calls =
         Vec::from_iter(history.calls.iter().map(|call| (call.exchange, &*call.tool, call.arguments.contains('7'))));
     sample.check("histories", &["eve"], calls, vec![(0, "look_up", true)]);
@@ -52,7 +52,7 @@ async fn open_turns(sample: &Sample, fleet: &Coordination) {
     sample.check_whole("inbox", "journal.eve", &head);
     sample.check_whole("inbox", "failed.eve", inbox.failures("eve").await.unwrap().record);
     let waiting = records(inbox.waiting("eve", 10).await.unwrap());
-    assert_eq!((waiting.len(), head.turns().count()), (2, 2));
+    assert_eq!((waiting.len(), head.turns.len()), (2, 2));
     for (one, text) in waiting.iter().zip(["look up one", "look up two"]) {
         let id = &one.delivery.id;
         sample.check("inbox", &[&format!("wait.eve.{id}")], &*one.delivery.text, text);

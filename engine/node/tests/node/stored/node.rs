@@ -140,7 +140,7 @@ async fn configuration(sample: &Sample, fleet: &Coordination) {
 }
 
 async fn seat(sample: &Sample, fleet: &Coordination) {
-    let history = fleet.histories().get("ada").await.unwrap().unwrap().record;
+    let history = fleet.histories().get(("ada", None)).await.unwrap().unwrap().record;
     let said = history.exchanges.iter().map(|said| (said.asked.lines().last().unwrap(), &*said.replied)).collect();
     let expected = vec![("first message", "answer 1"), ("order 1", "answer 2")];
     sample.check("histories", &["ada"], (history.token, said), (1, expected));
@@ -159,7 +159,7 @@ async fn seat(sample: &Sample, fleet: &Coordination) {
     let found = waiting.iter().map(|one| (&*one.delivery.id, &*one.delivery.from, &*one.delivery.text)).collect();
     let expected = vec![(WAITING, "operator:ops", "waiting message")];
     sample.check("inbox", &[&format!("wait.ada.{WAITING}")], found, expected);
-    sample.check("inbox", &["failed.ada"], fleet.inbox().failed_turns("ada").await.unwrap().record.with(HOOK), 1);
+    sample.check("inbox", &["failed.ada"], fleet.inbox().failures("ada").await.unwrap().record.with(HOOK), 1);
 
     let pause = fleet.pauses().get("ada").await.unwrap().unwrap().record;
     sample.check(

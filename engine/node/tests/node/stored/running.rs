@@ -71,7 +71,7 @@ async fn format_2_node_starts_and_continues_its_work() {
     let fleet = engine::connect_to(sample.access()).await.unwrap();
     // The node begins to seal its histories at some time during this test.
     keyring().unseal(&fleet).await.unwrap();
-    let history = async || fleet.histories().get("ada").await.unwrap().unwrap().record;
+    let history = async || fleet.histories().get(("ada", None)).await.unwrap().unwrap().record;
     node.wait(SOON).until("the turn ends", async || history().await.exchanges.len() == 3).await;
     assert!(history().await.token > 1, "the fencing token is higher than the stored one");
     let request = &provider.requests()[0];

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::env::Env;
 use crate::slots::Settings;
+use crate::slots::inbox::Offered;
 use crate::store::faulty::{Fault, Faulty, Verb};
 use crate::store::memory::Memory;
 
@@ -31,7 +32,7 @@ async fn filled(sizes: &[usize]) -> (Inbox<Faulty<Memory>>, Vec<String>, Reads) 
     for (n, kib) in sizes.iter().enumerate() {
         let (id, text) = (format!("m{}-{kib}k", 999 - n), "x".repeat(kib << 10));
         let delivery = Delivery { id, from: String::new(), text, at: Timestamp::UNIX_EPOCH };
-        assert_eq!(inbox.send("ada", &delivery).await, Ok(true));
+        assert!(matches!(inbox.send("ada", None, &delivery).await, Ok(Some(_))));
         ids.push(delivery.id);
     }
     (inbox, ids, reads)
@@ -44,11 +45,11 @@ async fn front_of_large_deliveries_fetches_at_most_three_times_their_bytes() {
         let (inbox, ids, reads) = filled(&sizes).await;
         let (mut backlog, mut worked) = (Backlog::default(), Vec::new());
         while worked.len() < ids.len() {
-            let front = inbox.front("ada", &mut backlog, 32, 256 << 10).await.unwrap();
+            let front = inbox.front("ada", &BTreeSet::new(), &mut backlog, 32, 256 << 10).await.unwrap();
             let (from, to) = (worked.len(), worked.len() + front.letters.len());
             let is_full = to == ids.len() || to - from == 32 || sizes[from..=to].iter().sum::<usize>() > 256;
             assert!(to > from && is_full, "{from}..{to} of {sizes:?}");
-            for Letter { row, .. } in front.letters {
+            for row in front.letters {
                 inbox.remove(&row).await.unwrap();
                 backlog.forget(&row.record.delivery.id);
                 worked.push(row.record.delivery.id);
@@ -69,9 +70,9 @@ async fn listing_is_split_unless_its_ids_state_small_sizes() {
         assert_eq!((inbox.waiting("ada", 100).await.unwrap().len(), widths()), (25, vec![10, 10, 5]));
         for n in 0..25 {
             let (integration, id, at) = ("shop".to_owned(), format!("hook-{n}-{kib}k"), Timestamp::UNIX_EPOCH);
-            let hook = Hook { integration, id, sender_id: None, signature: None, body: String::new(), at };
-            inbox.receive(&hook).await.unwrap();
+            let hook = Hook { integration, id, body: String::new(), at, ..Hook::default() };
+            assert!(matches!(inbox.offer_webhook(&hook, 0).await, Ok(Offered::Stored(_))));
         }
-        assert_eq!((inbox.posted(0, 100).await.unwrap().len(), widths()), (25, of_hooks));
+        assert_eq!((inbox.hooks(0, 100).await.unwrap().len(), widths()), (25, of_hooks));
     }
 }

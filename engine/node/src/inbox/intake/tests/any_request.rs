@@ -2,7 +2,7 @@
 
 use base64_simd::STANDARD;
 use coordproto::company::{Company, Scheme};
-use coordproto::record::delivery::Posted;
+use coordproto::record::delivery::Hook;
 use hyper::HeaderMap;
 use hyper::header::{HeaderName, HeaderValue};
 use jiff::Timestamp;
@@ -60,27 +60,27 @@ pub(crate) fn check(bytes: &[u8], applied: &Applied) {
         let headers = lines.lines().filter_map(|line| header(line.split_once(':')?));
         let headers = headers.collect::<Vec<(HeaderName, HeaderValue)>>().into_iter().collect::<HeaderMap>();
         let at = Timestamp::from_second(SIGNED_AT + i64::from(late)).unwrap();
-        let posted = senders::read(scheme, integration, &headers, &body, at).ok()?.posted;
+        let hook = senders::read(scheme, integration, &headers, &body, at).ok()?.hook;
         // Another node verifies what was stored.
-        let stored: Posted = serde_json::from_slice(&serde_json::to_vec(&posted).unwrap()).unwrap();
-        assert_eq!(stored, posted);
+        let stored: Hook = serde_json::from_slice(&serde_json::to_vec(&hook).unwrap()).unwrap();
+        assert_eq!(stored, hook);
         Some(stored)
     };
-    let verifies = |posted: &Posted, body: &Body<'_>| proof::recipient(applied, posted, body).is_ok();
+    let verifies = |hook: &Hook, body: &Body<'_>| proof::recipient(applied, hook, body).is_ok();
     let is_in_time = prefix.is_empty() || late.unsigned_abs() <= 300;
-    assert_eq!(read("shop", true_lines).is_some_and(|posted| verifies(&posted, &body)), is_in_time);
+    assert_eq!(read("shop", true_lines).is_some_and(|hook| verifies(&hook, &body)), is_in_time);
 
-    assert!(!read("bank", &lines).is_some_and(|posted| verifies(&posted, &body)), "another secret verifies");
-    let Some(posted) = read("shop", &lines) else { return };
-    let kept = posted.body_base64.as_ref().map(|text| STANDARD.decode_to_vec(text).unwrap());
-    assert_eq!(kept.as_deref().unwrap_or(posted.hook.body.as_bytes()), body.sent());
-    if !verifies(&posted, &body) {
+    assert!(!read("bank", &lines).is_some_and(|hook| verifies(&hook, &body)), "another secret verifies");
+    let Some(hook) = read("shop", &lines) else { return };
+    let kept = hook.body_base64.as_ref().map(|text| STANDARD.decode_to_vec(text).unwrap());
+    assert_eq!(kept.as_deref().unwrap_or(hook.body.as_bytes()), body.sent());
+    if !verifies(&hook, &body) {
         return;
     }
     let has_token = scheme == Scheme::Gitlab && (lines.contains(":%t") || lines.contains(SECRET));
-    let is_signed = posted.hook.signature.as_ref().is_some_and(|all| all.to_ascii_lowercase().contains(&hex));
-    assert!(has_token || (is_signed && is_in_time && posted.signed_prefix == prefix), "a forged request verifies");
-    assert!(!verifies(&posted, &Body::read(&[b" ", body.sent()].concat()).unwrap()), "another body verifies");
+    let is_signed = hook.signature.as_ref().is_some_and(|all| all.to_ascii_lowercase().contains(&hex));
+    assert!(has_token || (is_signed && is_in_time && hook.signed_prefix == prefix), "a forged request verifies");
+    assert!(!verifies(&hook, &Body::read(&[b" ", body.sent()].concat()).unwrap()), "another body verifies");
 }
 
 #[test]

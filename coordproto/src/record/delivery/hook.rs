@@ -1,26 +1,32 @@
 //! A webhook with all that its verification needs, whichever service sent it. Tests: in this file.
 
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::Hook;
 use crate::answer::BadArgument;
-use crate::key::{Filter, Key};
-use crate::record::keyed::Keyed;
+use crate::key::{Class, Filter, Key};
+use crate::record::keyed::{Keyed, key_of};
 use crate::slot::{INBOX, Slot};
 
 /// The longest id of a sender that a delivery's id shows as it is.
 const PLAIN_ID_BYTES_MAX: usize = 64;
 
-/// The record of a [`Hook`], with more fields. Each of the two types reads what the other one stored.
-///
-/// Its `signature` has HMAC-SHA256 digests in hex, with spaces between them. One of them has to fit.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Posted {
-    /// The fields that every release knows.
-    #[serde(flatten)]
-    pub hook: Hook,
+/// A webhook as it was received. Its signature is not verified yet.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hook {
+    /// The integration that it was posted to.
+    pub integration: String,
+    /// The id that this fleet gave it.
+    pub id: String,
+    /// The sender's id. A retry of the sender has the same one.
+    pub sender_id: Option<String>,
+    /// HMAC-SHA256 digests in hex, with spaces between them. One of them has to fit.
+    pub signature: Option<String>,
+    /// The body, byte for byte.
+    pub body: String,
+    /// When it was received.
+    pub at: Timestamp,
     /// The sender's name of the event.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub event: Option<String>,
@@ -33,7 +39,7 @@ pub struct Posted {
     /// For a sender that sends the secret itself: a digest of this webhook under that secret, in hex.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_proof: Option<String>,
-    /// A body that is not UTF-8, in base64. The hook's `body` is empty then.
+    /// A body that is not UTF-8, in base64. `body` is empty then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
     /// Whether its `Content-Type` names a URL-encoded form.
@@ -44,33 +50,17 @@ pub struct Posted {
     pub charset: Option<String>,
 }
 
-impl From<Hook> for Posted {
-    fn from(hook: Hook) -> Posted {
-        let signed_prefix = String::new();
-        Posted {
-            hook,
-            event: None,
-            signed_prefix,
-            base64_key: false,
-            token_proof: None,
-            body_base64: None,
-            is_form: false,
-            charset: None,
-        }
-    }
-}
-
-impl Posted {
+impl Hook {
     /// Gives the complete record its id. The id ends in the record's size, so that an index of keys also counts bytes.
     #[must_use]
-    pub fn named(mut self, random: u64) -> Posted {
+    pub fn named(mut self, random: u64) -> Hook {
         // The longest possible id is counted, so the size is never too low.
-        self.hook.id = format!("hook-{random:016x}-0000k");
-        self.hook.id = format!("hook-{random:016x}-{}k", self.encode().len().div_ceil(1024));
+        self.id = format!("hook-{random:016x}-0000k");
+        self.id = format!("hook-{random:016x}-{}k", self.encode().len().div_ceil(1024));
         self
     }
 
-    /// The size in bytes that [`Posted::named`] wrote into an id.
+    /// The size in bytes that [`Hook::named`] wrote into an id.
     pub fn bytes_of(id: &str) -> Option<u64> {
         let (_random, size) = id.strip_prefix("hook-")?.split_once('-')?;
         Some(u64::from(size.strip_suffix('k')?.parse::<u16>().ok()?) << 10)
@@ -78,7 +68,7 @@ impl Posted {
 
     /// The id of its delivery. Each retry of the sender has the same one, so the ledger knows it.
     pub fn delivery_id(&self) -> String {
-        let Hook { integration, id, sender_id, .. } = &self.hook;
+        let Hook { integration, id, sender_id, .. } = self;
         let Some(sender_id) = sender_id else { return id.clone() };
         let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
         if sender_id.len() <= PLAIN_ID_BYTES_MAX && sender_id.bytes().all(is_plain) {
@@ -89,22 +79,22 @@ impl Posted {
     }
 }
 
-impl Keyed for Posted {
+impl Keyed for Hook {
     const SLOT: &'static Slot = &INBOX;
     const IS_SEALED: bool = true;
 
     type Name<'a> = (&'a str, &'a str);
 
     fn name(&self) -> (&str, &str) {
-        self.hook.name()
+        (&self.integration, &self.id)
     }
 
-    fn key_of(name: (&str, &str)) -> Result<Key, BadArgument> {
-        Hook::key_of(name)
+    fn key_of((integration, id): (&str, &str)) -> Result<Key, BadArgument> {
+        key_of(&[("class", "hook"), ("integration", integration), ("id", id)])
     }
 
     fn filter() -> Filter {
-        Hook::filter()
+        Class::parse("hook").expect("it is made of literal bytes").filter()
     }
 }
 
@@ -112,42 +102,42 @@ impl Keyed for Posted {
 mod tests {
     use super::*;
 
-    fn posted(integration: &str, sender_id: Option<&str>) -> Posted {
-        Posted::from(Hook {
+    fn hook(integration: &str, sender_id: Option<&str>) -> Hook {
+        Hook {
             integration: integration.into(),
             id: "hook-1".into(),
             sender_id: sender_id.map(Into::into),
             signature: Some("sha256=00".into()),
             body: "x".repeat(3000),
-            at: jiff::Timestamp::UNIX_EPOCH,
-        })
+            ..Hook::default()
+        }
     }
 
     #[test]
-    fn posted_and_hook_read_each_other() {
-        let plain = posted("shop", Some("d1"));
-        assert_eq!(plain.encode(), plain.hook.encode());
-        assert_eq!(Posted::decode(&plain.key().unwrap(), &plain.hook.encode()).as_ref(), Ok(&plain));
-        let wide = Posted { event: Some("push".into()), base64_key: true, ..plain }.named(7);
-        assert_eq!(Posted::decode(&wide.key().unwrap(), &wide.encode()).as_ref(), Ok(&wide));
-        assert_eq!(Hook::decode(&wide.key().unwrap(), &wide.encode()), Ok(wide.hook));
+    fn hook_keeps_its_wire_shape() {
+        let plain = Hook { body: "x".into(), ..hook("shop", Some("d1")) };
+        let wire = r#"{"integration":"shop","id":"hook-1","sender_id":"d1","signature":"sha256=00","body":"x","at":"1970-01-01T00:00:00Z"}"#;
+        assert_eq!(plain.encode(), wire);
+        assert_eq!(Hook::decode(&Key::parse("hook.shop.hook-1").unwrap(), wire.as_bytes()).as_ref(), Ok(&plain));
+        let wide = Hook { event: Some("push".into()), base64_key: true, ..plain }.named(7);
+        assert_eq!(Hook::decode(&wide.key().unwrap(), &wide.encode()), Ok(wide));
     }
 
     #[test]
     fn id_states_the_size_of_the_record() {
-        let named = posted("shop", None).named(7);
-        assert_eq!((&*named.hook.id, Posted::bytes_of(&named.hook.id)), ("hook-0000000000000007-4k", Some(4096)));
+        let named = hook("shop", None).named(7);
+        assert_eq!((&*named.id, Hook::bytes_of(&named.id)), ("hook-0000000000000007-4k", Some(4096)));
         assert!((3073..=4096).contains(&named.encode().len()));
-        assert_eq!(Posted::bytes_of("hook-a7395839868ecdb5"), None);
+        assert_eq!(Hook::bytes_of("hook-a7395839868ecdb5"), None);
     }
 
     #[test]
     fn delivery_id_follows_integration_and_sender_id() {
-        assert_eq!(posted("shop", Some("evt_1")).delivery_id(), "hook:shop:evt_1");
-        assert_eq!(posted("bank", Some("evt_1")).delivery_id(), "hook:bank:evt_1");
-        assert_eq!(posted("shop", None).delivery_id(), "hook-1");
+        assert_eq!(hook("shop", Some("evt_1")).delivery_id(), "hook:shop:evt_1");
+        assert_eq!(hook("bank", Some("evt_1")).delivery_id(), "hook:bank:evt_1");
+        assert_eq!(hook("shop", None).delivery_id(), "hook-1");
         let ids = ["a/b".to_owned(), "/".repeat(200), "a".repeat(200)];
-        let ids = ids.map(|id| posted("shop", Some(&id)).delivery_id());
+        let ids = ids.map(|id| hook("shop", Some(&id)).delivery_id());
         assert!(ids.iter().all(|id| id.len() == "hook:shop:sha256.".len() + 32), "{ids:?}");
         assert!(ids[0] != ids[1] && ids[1] != ids[2], "{ids:?}");
     }

@@ -22,7 +22,7 @@ pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message
     // curl names this type for `-d`, unless it is given another.
     let is_unnamed = kind == "application/x-www-form-urlencoded";
     if is_unnamed && let Some(message) = from_form(&text) {
-        return Ok((message, warnings));
+        return Ok((message?, warnings));
     }
     if is_json(headers) || is_unnamed {
         match serde_json::from_str::<Message>(&text) {
@@ -55,15 +55,27 @@ pub(in crate::http) fn read(headers: &HeaderMap, body: &[u8]) -> Result<(Message
 }
 
 /// A form with only the fields of a message, and with a key. Programs pass on other forms, for the seat to read.
-fn from_form(body: &str) -> Option<Message> {
+///
+/// An invalid key is an error, because the message would enter the shared history.
+fn from_form(body: &str) -> Option<Result<Message, ApiError>> {
     if body.split('&').nth(3).is_some() {
         return None;
     }
     let mut fields = form::fields(body)?;
     let text = fields.remove("text")?;
-    let key = fields.remove("conversation")?.parse().ok()?;
-    let id = fields.remove("id");
-    fields.is_empty().then_some(Message { text, id: id.filter(|id| !id.is_empty()), conversation: Some(key) })
+    let key = fields.remove("conversation")?;
+    let id = fields.remove("id").filter(|id| !id.is_empty());
+    if !fields.is_empty() {
+        return None;
+    }
+    // Two keys or ids in another charset could become the same one.
+    if id.iter().chain([&key]).any(|name| name.contains(char::REPLACEMENT_CHARACTER)) {
+        return Some(Err(bad_body("the form's `conversation` or `id` is not UTF-8")));
+    }
+    Some(match key.parse() {
+        Ok(key) => Ok(Message { text, id, conversation: Some(key) }),
+        Err(error) => Err(bad_body(format!("{error}. In a form, write a plus sign as %2B"))),
+    })
 }
 
 /// Why a body that resembles a message is read as plain text.
@@ -97,8 +109,6 @@ fn fields_of(body: &str) -> BTreeMap<String, IgnoredAny> {
 /// UTF-8 loses only its BOM, because the line ends of a message are data.
 fn decode(body: &[u8]) -> Result<Cow<'_, str>, ApiError> {
     match std::str::from_utf8(body).map(|text| text.strip_prefix('\u{feff}').unwrap_or(text)) {
-        // UTF-16 without a BOM can be valid UTF-8.
-        Ok(text) if text.contains('\0') => Ok(input::text(body).unwrap_or(Cow::Borrowed(text))),
         Ok(text) => Ok(Cow::Borrowed(text)),
         Err(_) => input::text(body).map_err(bad_body),
     }
@@ -131,6 +141,14 @@ mod tests {
     }
 
     #[test]
+    fn form_with_an_invalid_key_is_refused() {
+        let headers = HeaderMap::from_iter([(CONTENT_TYPE, FORM.parse().unwrap())]);
+        for fields in ["conversation=", "conversation=+4930123", "conversation=M%FCller", "conversation=t1&id=%FC"] {
+            assert!(read(&headers, format!("text=hi&{fields}").as_bytes()).is_err(), "{fields}");
+        }
+    }
+
+    #[test]
     fn body_that_resembles_a_message_stays_the_text_with_a_warning() {
         let broken = r#"{"text": "a 5" disk", "conversation": "t1"}"#;
         for (kind, body, warns) in [
@@ -141,7 +159,6 @@ mod tests {
             (FORM, "text=hi", true),
             (FORM, "text=you & me&conversation=t1", true),
             (FORM, "text=a&text=b&conversation=t1", true),
-            (FORM, "text=hi&conversation=", true),
             ("text/plain", "text=hi&conversation=t1", true),
             ("multipart/form-data; boundary=x", "--x", true),
             (FORM, "a conversation about a text", false),

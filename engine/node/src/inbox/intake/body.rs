@@ -27,7 +27,9 @@ pub(crate) enum BadBody {
     TooLarge,
     #[error("the body has the Content-Encoding {0:?}; send it plain or with gzip")]
     Encoding(String),
-    #[error("the body's Content-Type names the unknown charset {0:?}; send UTF-8")]
+    #[error(
+        "the body's Content-Type names the unknown charset {0:?}; send UTF-8, or a standard name such as ISO-8859-1"
+    )]
     Charset(String),
 }
 
@@ -56,12 +58,26 @@ impl<'a> Body<'a> {
     }
 
     /// The `charset` of this body's record: the one that `Content-Type` names, or else UTF-8.
+    ///
+    /// Senders also put words such as `binary` there. An unknown one refuses only a body that is not UTF-8.
     pub(super) fn charset(&self, content_type: &str) -> Result<Option<String>, BadBody> {
         let content_type = content_type.to_ascii_lowercase();
         let label = content_type.split(';').find_map(|part| part.trim().strip_prefix("charset="));
-        let encoding = encoding_of(label.map_or("utf-8", |label| label.trim_matches('"')))?;
+        let encoding = match encoding_of(label.map_or("utf-8", |label| label.trim_matches('"'))) {
+            Err(_) if self.is_utf8() => UTF_8,
+            named => named?,
+        };
         let is_plain = encoding == UTF_8 && self.is_utf8();
         Ok((!is_plain).then(|| encoding.name().to_owned()))
+    }
+
+    /// Refuses another compression than gzip. Some senders put a charset or `none` into this header, over a plain text.
+    pub(super) fn check_content_encoding(&self, header: &str) -> Result<(), BadBody> {
+        match &*header.to_ascii_lowercase() {
+            "" | "identity" | "gzip" | "x-gzip" | "utf-8" => Ok(()),
+            _ if self.is_utf8() => Ok(()),
+            other => Err(BadBody::Encoding(other.to_owned())),
+        }
     }
 
     fn is_utf8(&self) -> bool {
@@ -83,14 +99,6 @@ impl<'a> Body<'a> {
             Some(decoded) if encoding == UTF_8 || !decoded.contains(char::REPLACEMENT_CHARACTER) => decoded.into(),
             Some(_) | None => text,
         })
-    }
-}
-
-/// Refuses another compression than gzip. Some senders name their charset in this header.
-pub(super) fn check_content_encoding(header: &str) -> Result<(), BadBody> {
-    match &*header.to_ascii_lowercase() {
-        "" | "identity" | "gzip" | "x-gzip" | "utf-8" | "utf8" => Ok(()),
-        other => Err(BadBody::Encoding(other.to_owned())),
     }
 }
 
@@ -176,11 +184,12 @@ mod tests {
             ("text/plain;charset=Shift_JIS", b"\x93\xfa\x96\x7b", "日本"),
             ("text/plain; charset=utf-16le", b"h\0i\0", "hi"),
             ("text/plain; charset=utf8", "Müller".as_bytes(), "Müller"),
+            ("text/plain; charset=binary", "Müller".as_bytes(), "Müller"),
             ("application/json", b"M\xfcller", "M\u{fffd}ller"),
         ] {
             assert_eq!(text_as(content_type, sent).as_deref(), Ok(read), "{content_type}");
         }
-        assert_eq!(text_as("text/plain; charset=klingon", b"a"), Err(BadBody::Charset("klingon".into())));
+        assert_eq!(text_as("text/plain; charset=klingon", b"\xfc"), Err(BadBody::Charset("klingon".into())));
     }
 
     #[test]
@@ -188,6 +197,13 @@ mod tests {
         let latin1 = format!("{FORM}; charset=ISO-8859-1");
         assert_eq!(text_as(&latin1, b"name=Ada+King").as_deref(), Ok("name=Ada King"));
         assert_eq!(text_as(&latin1, b"name=M%FCller").as_deref(), Ok("name=M%FCller"));
+    }
+
+    #[test]
+    fn base64_that_curl_calls_a_form_stays_as_sent() {
+        for sent in ["YWI+Y2Q/+w==", "YWI+Y2Q="] {
+            assert_eq!(text_as(FORM, sent.as_bytes()).as_deref(), Ok(sent));
+        }
     }
 
     #[test]
@@ -199,7 +215,11 @@ mod tests {
 
     #[test]
     fn other_compression_is_refused_by_name() {
-        assert_eq!(check_content_encoding("BR"), Err(BadBody::Encoding("br".into())));
-        assert_eq!(["", "identity", "GZIP", "UTF-8"].map(check_content_encoding), [Ok(()), Ok(()), Ok(()), Ok(())]);
+        let check = |sent: &[u8], header| Body::read(sent).unwrap().check_content_encoding(header);
+        assert_eq!(check(b"\xfc", "BR"), Err(BadBody::Encoding("br".into())));
+        for header in ["", "identity", "GZIP", "UTF-8"] {
+            assert_eq!(check(b"\xfc", header), Ok(()));
+        }
+        assert_eq!(check(b"text", "none"), Ok(()));
     }
 }

@@ -54,12 +54,16 @@ fn values(source: &KeySource, body: &str) -> Option<Vec<String>> {
     }
 }
 
-/// The text or number at a JSON pointer. A number keeps its digits, because rounding would join two ids.
+/// The text or number at a JSON pointer. A number keeps its digits, because rounding would join two ids. So
+/// would a text with a damaged character.
 fn at(body: &str, pointer: &str) -> Option<String> {
     let value = json_at(body, pointer)?;
     match value.starts_with(|first: char| first.is_ascii_digit() || first == '-') {
         true => Some(value.to_owned()),
-        false => serde_json::from_str(value).ok().filter(|text: &String| !text.trim().is_empty()),
+        false => {
+            let text: String = serde_json::from_str(value).ok()?;
+            (!text.trim().is_empty() && !text.contains(char::REPLACEMENT_CHARACTER)).then_some(text)
+        }
     }
 }
 
@@ -90,6 +94,12 @@ mod tests {
             let body = json!({"repository": {"full_name": "acme/shop"}, kind: {"number": 7}});
             assert_eq!(values(&KeySource::GithubIssue, &format!("{body:#}")).unwrap(), ["acme/shop", "7"]);
         }
+    }
+
+    /// `Müller` and `Möller` in Latin-1 both read as this.
+    #[test]
+    fn text_with_a_damaged_character_names_no_conversation() {
+        assert_eq!(at("{\"customer\": \"M\u{fffd}ller\"}", "/customer"), None);
     }
 
     #[test]

@@ -18,7 +18,9 @@ pub(crate) fn fields(text: &str) -> Option<BTreeMap<String, String>> {
 /// The value of an only field `payload`, or else a line for each field. `None` for another text: curl calls every body a form.
 pub(super) fn decoded(text: &str) -> Option<String> {
     let is_encoded = text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"<>{}".contains(&byte));
-    if !is_encoded || !text.split('&').all(|field| field.contains('=')) {
+    // Base64 has `=` only at its end.
+    let has_fields = text.trim_end_matches('=').contains('=') && text.split('&').all(|field| field.contains('='));
+    if !is_encoded || !has_fields {
         return None;
     }
     let fields = Vec::from_iter(form_urlencoded::parse(text.as_bytes()));

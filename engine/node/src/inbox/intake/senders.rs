@@ -11,7 +11,7 @@ use hyper::HeaderMap;
 use jiff::Timestamp;
 use serde_json::value::RawValue;
 
-use super::body::{Body, check_content_encoding};
+use super::body::Body;
 use super::{Refusal, proof};
 use crate::inbox::signature::{self, hex};
 
@@ -45,7 +45,7 @@ pub(super) fn read(
 ) -> Result<Read, Refusal> {
     let headers = Headers(headers);
     let content_type = headers.text("content-type").unwrap_or("");
-    check_content_encoding(headers.text("content-encoding").unwrap_or(""))?;
+    body.check_content_encoding(headers.text("content-encoding").unwrap_or(""))?;
     let mut hook = record(integration, body, at);
     hook.charset = body.charset(content_type)?;
     hook.is_form = content_type.to_ascii_lowercase().starts_with("application/x-www-form-urlencoded");

@@ -73,8 +73,16 @@ pub fn pem(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
 /// # Errors
 /// [`ErrorKind::InvalidData`] for bytes that are not UTF-8. The error names the variable.
 pub fn variable(name: &str) -> io::Result<Option<String>> {
+    Ok(exact_variable(name)?.map(|text| input::trimmed(&text).to_owned()))
+}
+
+/// As [`variable`], with all of its text.
+///
+/// # Errors
+/// As [`variable`].
+pub fn exact_variable(name: &str) -> io::Result<Option<String>> {
     match std::env::var(name) {
-        Ok(text) => Ok(Some(input::trimmed(&text).to_owned())),
+        Ok(text) => Ok(Some(text)),
         Err(VarError::NotPresent) => Ok(None),
         Err(VarError::NotUnicode(_)) => {
             Err(io::Error::new(ErrorKind::InvalidData, format!("the variable {name} is not UTF-8; set it again")))

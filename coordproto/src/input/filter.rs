@@ -1,4 +1,4 @@
-//! Checks a log filter for the one mistake that `EnvFilter` accepts.
+//! Checks a log filter for the mistakes that `EnvFilter` accepts.
 //!
 //! It takes an unknown word for a module's name, and then logs only that module: `verbose` ends all logging.
 //! Tests: in this file.
@@ -10,10 +10,16 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 /// A filter in the syntax of `RUST_LOG`, without the spaces around its directives.
 ///
 /// # Errors
-/// A word that stands alone and is no level.
+/// A word that stands alone and is no level, or a space between two parts.
 pub fn log_filter(text: &str) -> Result<String, Invalid> {
     let directives: Vec<&str> = text.trim_end_matches(',').split(',').map(str::trim).collect();
     let is_level = |word: &str| LEVELS.iter().any(|level| level.eq_ignore_ascii_case(word));
+    // A space for a comma, as in `info engine=debug`, makes a module's name that matches nothing.
+    let has_space = |directive: &str| directive.split(['=', '[']).next().is_some_and(|module| module.contains(' '));
+    if let Some(directive) = directives.iter().find(|directive| has_space(directive)) {
+        let directive = crate::key::shortened(directive);
+        return Err(Invalid::new(format!("{directive:?} has a space; separate its parts with a comma")));
+    }
     match directives.iter().find(|directive| !directive.contains(['=', '[']) && !is_level(directive)) {
         None => Ok(directives.join(",")),
         Some(word) => {
@@ -37,6 +43,11 @@ mod tests {
         ] {
             assert_eq!(log_filter(text).unwrap(), want);
         }
+    }
+
+    #[test]
+    fn space_between_two_parts_is_refused() {
+        assert!(log_filter("info engine=debug").unwrap_err().rule.contains("with a comma"));
     }
 
     #[test]

@@ -137,9 +137,9 @@ impl Access {
             }
             Auth::Credentials(path) => {
                 let file = path.clone();
-                let text = tasks::blocking(move || input::pem(file)).await;
+                let text = tasks::blocking(move || input::value(file)).await;
                 // The library needs a line end after the last line.
-                let read = text.and_then(|text| options.credentials(&format!("{}\n", String::from_utf8_lossy(&text))));
+                let read = text.and_then(|text| options.credentials(&format!("{text}\n")));
                 options = read.map_err(failed("credentials file", path))?;
             }
         }

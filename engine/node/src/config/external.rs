@@ -92,9 +92,9 @@ impl Resolver<'_> {
                 "give ca or certificate; for the system's authorities, use tls:// in stream.urls",
             );
         }
-        let ca = self.readable("stream.tls.ca", files.ca.as_deref());
-        let certificate = self.readable("stream.tls.certificate", files.certificate.as_deref());
-        let key = self.readable("stream.tls.key", files.key.as_deref());
+        let ca = self.pem_file("stream.tls.ca", files.ca.as_deref());
+        let certificate = self.pem_file("stream.tls.certificate", files.certificate.as_deref());
+        let key = self.pem_file("stream.tls.key", files.key.as_deref());
         if certificate.is_some() != key.is_some() {
             let missing = if key.is_none() { "stream.tls.key" } else { "stream.tls.certificate" };
             self.refuse(missing, "missing; mutual TLS needs a certificate and its key");
@@ -110,6 +110,16 @@ impl Resolver<'_> {
         let (file, path) = (file?, self.base.join(file?));
         if let Err(error) = File::open(&path) {
             self.lack(format!("{key} = {file:?}"), error.to_string());
+        }
+        Some(path)
+    }
+
+    /// The path of a PEM file that the connection reads later.
+    fn pem_file(&mut self, key: &str, file: Option<&str>) -> Option<PathBuf> {
+        let file = file?;
+        let path = self.base.join(file);
+        if let Err(error) = engine::input::pem(&path) {
+            self.unreadable(format!("{key} = {file:?}"), &error);
         }
         Some(path)
     }

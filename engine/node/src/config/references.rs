@@ -2,8 +2,6 @@
 //!
 //! Uses [`engine::input`]. Tests: `engine/node/tests/node/saved.rs`.
 
-use std::io::ErrorKind;
-
 use coordproto::company::Template;
 use coordproto::node_file::Written;
 use engine::input;
@@ -64,12 +62,7 @@ impl Resolver<'_> {
         match input::value(self.base.join(file)) {
             Ok(text) if text.trim().is_empty() => self.unusable(at, "the file is empty"),
             Ok(text) => return Some(text.trim().to_owned()),
-            Err(error) => match error.kind() {
-                ErrorKind::InvalidData | ErrorKind::FileTooLarge | ErrorKind::IsADirectory => {
-                    self.unusable(at, error.to_string());
-                }
-                _ => self.lack(at, error.to_string()),
-            },
+            Err(error) => self.unreadable(at, &error),
         }
         None
     }

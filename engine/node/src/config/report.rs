@@ -3,7 +3,7 @@
 //! A value that this machine lacks stops a node, but is only a warning in a check: a CI has no secrets. Such a value gets a
 //! stand-in, and what later rules say about the stand-in is dropped. Tests: `engine/node/tests/node/saved/check.rs`.
 
-use std::fs::File;
+use std::io::{self, ErrorKind};
 use std::path::Path;
 
 use coordproto::company::Problem;
@@ -72,6 +72,16 @@ impl Resolver<'_> {
         }
     }
 
+    /// A file with wrong content is a mistake on every machine. One that is missing may exist where the node runs.
+    pub(super) fn unreadable(&mut self, path: String, error: &io::Error) {
+        match error.kind() {
+            ErrorKind::InvalidData | ErrorKind::FileTooLarge | ErrorKind::IsADirectory => {
+                self.unusable(path, error.to_string())
+            }
+            _ => self.lack(path, error.to_string()),
+        }
+    }
+
     /// Whether a key's value is a stand-in, or has one.
     fn is_unknown(&self, key: &str) -> bool {
         let has_part = || self.unknown.iter().any(|unknown| unknown.starts_with(key));
@@ -125,8 +135,9 @@ impl Resolver<'_> {
         }
         let Some(tls) = &cluster.tls else { return };
         for (name, path) in [("certificate", &tls.certificate), ("key", &tls.key), ("ca", &tls.ca)] {
-            if let Err(error) = File::open(path) {
-                self.lack(format!("stream.cluster.tls.{name}"), format!("{}: {error}", path.display()));
+            if let Err(error) = engine::input::pem(path) {
+                let error = io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+                self.unreadable(format!("stream.cluster.tls.{name}"), &error);
             }
         }
     }

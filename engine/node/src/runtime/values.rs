@@ -92,7 +92,7 @@ impl Values {
 
 /// The [`Environment`] of this process. [`Values::missing`] names a variable that is not UTF-8.
 pub(crate) fn of_process(name: &str) -> Option<String> {
-    std::env::var(name).ok()
+    engine::input::exact_variable(name).ok().flatten()
 }
 
 /// The secret that an operator means by these bytes.
@@ -102,6 +102,10 @@ pub(crate) fn of_process(name: &str) -> Option<String> {
 pub(crate) fn entered(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
     match input::secret(bytes) {
         Ok(text) if text.is_empty() => Err("the value is empty, and an empty secret counts as not set".to_owned()),
+        // An editor or a paste may have added it, or it may belong to a password.
+        Ok(text) if text.trim() != text && !text.trim().contains('\n') => {
+            Err("the value begins or ends with a space or an empty line".to_owned())
+        }
         Ok(text) => Ok(Zeroizing::new(text.into_owned())),
         Err(error) => Err(error.to_string()),
     }

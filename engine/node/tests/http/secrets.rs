@@ -24,13 +24,13 @@ async fn secret_is_set_from_standard_input_and_listed_without_its_value() {
     assert_eq!(run(&node, &["secrets", "unset", "KEY"], "").await.0, 1);
 }
 
-/// Values with CRLF, a byte order mark, several line ends, and none at all, from standard input and by HTTP.
+/// Values with CRLF, a byte order mark, a space inside, and no value at all, from standard input and by HTTP.
 #[tokio::test]
 async fn secret_loses_its_mark_and_one_line_end_unless_it_is_exact() {
     let node = Served::start().await;
     let stored = async || node.get("/secrets?reveal=true").await.1["secrets"][0]["value"].clone();
     let put = async |path: &str, body: &[u8]| answer(node.request(Method::PUT, path).body(body.to_vec())).await;
-    for (given, clean) in [("k\r\n", "k"), ("\u{feff}k\n", "k"), (" a\n\n", " a\n")] {
+    for (given, clean) in [("k\r\n", "k"), ("\u{feff}k\n", "k"), ("a b\n", "a b")] {
         for (flags, query, want) in [(&[][..], "", clean), (&["--exact"], "?exact=true", given)] {
             assert_eq!(run(&node, &[&["secrets", "set", "KEY"], flags].concat(), given).await.0, 0);
             assert_eq!(stored().await, want, "{flags:?}");
@@ -39,7 +39,13 @@ async fn secret_loses_its_mark_and_one_line_end_unless_it_is_exact() {
             assert_eq!(stored().await, want, "{query}");
         }
     }
-    for (body, why) in [(&b"\r\n"[..], "the value is empty"), (b"hush-\xe9", "line 1, column 6")] {
+    for (body, why) in [
+        (&b"\r\n"[..], "the value is empty"),
+        (b"hush-\xe9", "line 1, column 6"),
+        (b"hush\n\n", "an empty line"),
+        (b"hush \n", "a space"),
+        (b" hush", "a space"),
+    ] {
         let (status, refused) = put("/secrets/KEY", body).await;
         assert_eq!((status.as_u16(), &refused["error"]), (400, &json!("bad_value")));
         assert!(

@@ -56,6 +56,13 @@ fn each_mistake_has_its_message() {
             "a.toml: line 3, column 12: string values must be quoted, expected literal string",
         ),
         ("a.yaml", "api: {port: 1, port: 2}\n", "a.yaml: line 1, column 16: api.port: duplicate key"),
+        ("a.toml", " \n", "a.toml: line 1, column 1: the node file is empty; for the defaults, name no file"),
+        ("a.yaml", "", "a.yaml: line 1, column 1: the node file is empty; for the defaults, name no file"),
+        (
+            "a.toml",
+            "```toml\nnode.id = 'a'\n```\n",
+            "a.toml: line 1, column 8: key with no value, expected `=`; remove the Markdown fence",
+        ),
         ("a.ini", "", "a.ini: the name of a node file ends with .toml, .yaml, .yml or .json"),
         (
             "a.toml",

@@ -154,6 +154,7 @@ pub(super) fn toml(text: &str, at: usize, reason: &str) -> Flaw {
     let (before, after) = around(text, at);
     let rule = match find_stray(&format!("{before}{after}")) {
         Some(stray) => format!("{reason}: the line has {stray}"),
+        None if before.starts_with("```") => format!("{reason}; {FENCE}"),
         None if before.contains('\\') => format!("{reason}; {BACKSLASH}"),
         None => reason.to_owned(),
     };

@@ -76,6 +76,10 @@ pub(crate) fn parse(bytes: &[u8], syntax: Syntax, kind: Kind) -> Result<Parsed, 
         let flaw = Flaw::new(at, "a CR without LF; save the file with LF or CRLF as line ends");
         return Err(places::findings(&text, vec![flaw]).remove(0));
     }
+    // A failed export leaves an empty file. With the defaults, a member would start as a fleet of its own.
+    if kind == Kind::Node && text.trim().is_empty() {
+        return Err(Finding::whole("the node file is empty; for the defaults, name no file".to_owned()));
+    }
     let built = match syntax {
         Syntax::Json => from_json::build(&text),
         Syntax::Yaml => from_yaml::build(&text),

@@ -17,12 +17,28 @@ async fn what_the_machine_lacks_is_a_warning_and_nothing_is_made() {
         tls = {certificate = '${DATA}/b.pem', key = 'b.key', ca = 'ca.pem'}\n";
     let client =
         "[stream]\ntype = 'nats'\nurls = ['${URL}']\nauth.nkey_seed_file = '${DATA}/seed'\ntls.ca = 'ca.pem'\n";
-    for (toml, warnings) in [(member, 12), (client, 3), ("", 0)] {
+    for (toml, warnings) in [(member, 12), (client, 3), ("node.id = 'a'", 0)] {
         let (exit, output) = files.check(toml, &[]).await;
         let counts = ["warning: ", "; the node needs it"].map(|words| output.matches(words).count());
         assert_eq!((exit, counts), (0, [warnings; 2]), "{output}");
     }
     assert_eq!(fs::read_dir(files.0.path()).unwrap().count(), 1, "only the file itself");
+}
+
+/// The node would stop at such a file, so `check` must not pass it.
+#[tokio::test]
+async fn certificate_with_a_byte_order_mark_is_a_problem() {
+    let files = Files::new();
+    files.write("ca.pem", "\u{feff}-----BEGIN CERTIFICATE-----\n");
+    let member = format!(
+        "[stream.cluster]\nname = 'c'\nsecret = '${{UNSET}}'\n{PEERS}\ntls = {{certificate = 'a.pem', key = 'a.key', ca = 'ca.pem'}}\n"
+    );
+    let external = "[stream]\ntype = 'nats'\nurls = ['tls://127.0.0.1:1']\ntls.ca = 'ca.pem'\n";
+    for toml in [&*member, external] {
+        let (exit, output) = files.check(toml, &[]).await;
+        let is_named = |line: &str| line.contains("byte order mark") && !line.contains("warning: ");
+        assert!(exit == 2 && output.lines().any(is_named), "{output}");
+    }
 }
 
 /// Mistakes that a node would meet one after the other: in its file, its keys, its log and its broker.
@@ -93,7 +109,11 @@ async fn setting_without_effect_is_named() {
         ("store.path = '~ada/node.db'", secret, "store.path: taken as written; only ~/"),
         (&tokens("b"), secret, "api.auth.tokens[1].token: the same as api.auth.tokens[0]"),
         (&tokens("a\\nb"), secret, "api.auth.tokens[0].token: no request can carry this token"),
-        ("", ("XDG_DATA_HOME", "data"), "XDG_DATA_HOME: it is ignored, because it is not an absolute path"),
+        (
+            "node.id = 'a'",
+            ("XDG_DATA_HOME", "data"),
+            "XDG_DATA_HOME: it is ignored, because it is not an absolute path",
+        ),
         ("node.id = 'a'", ("CREWLET_NODE_ID", "b"), "node.id: CREWLET_NODE_ID has another id"),
     ] {
         let (exit, output) = files.check(toml, &[variable]).await;

@@ -164,9 +164,11 @@ pub async fn a_build_that_just_came_retires_nothing<S: Store>(t: Fixture<S>) {
         (age.as_secs_f64() > 4.1).then_some(())
     })
     .await;
-    assert_eq!(blocker(&t, &old).await, None);
+    // This claim finds no newer build.
+    let lease = held(&old, &terms(&old, "seat:a", "n1:1")).await;
+    let _released_or_lapsed = old.release(&lease).await.unwrap();
     let new = t.leases_with(Config { protocol: 4, ..config }).await;
-    assert_eq!(blocker(&t, &new).await, None, "nobody holds anything");
+    t.lists(None, || blocker(&t, &new)).await;
     is_seen(&t, &old, &new, "node:n1").await;
 }
 

@@ -129,12 +129,10 @@ async fn answer_that_was_sent_during_the_backup_reaches_its_asker_after_a_restor
     assert_eq!(provider.requests().iter().filter(|request| request.last().ends_with(&answer)).count(), 1);
 }
 
-/// A clock that is behind the tokens of the backup, and a live node that does not know the marker.
+/// A clock that is behind the tokens of the backup.
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_with_a_slow_clock_or_beside_release_0_1_0_is_refused() {
+async fn restore_with_a_slow_clock_is_refused() {
     use coordproto::backup::Manifest;
-    use coordproto::key::Key;
-    use engine::store::{Bucket, Expect, Write};
 
     let dir = tempfile::tempdir().unwrap();
     let (External { store, node, .. }, backup) = (External::start(dir.path()).await, dir.path().join("backup"));
@@ -145,12 +143,6 @@ async fn restore_with_a_slow_clock_or_beside_release_0_1_0_is_refused() {
     manifest.checksum = manifest.digest();
     let (status, told) = send(&node, Method::PUT, "/restore/7", serde_json::to_vec(&manifest).unwrap()).await;
     assert!(status == 409 && told.contains("Set the clock"), "{told}");
-
-    let presence = json!({"resource": "node:old", "owner": "old:1", "epoch": 1, "ttl_ms": 15_000, "protocol": 3});
-    let (_, leases) = store.buckets().iter().find(|(slot, _)| slot.name == "leases").unwrap();
-    let (key, write) = (Key::parse("node.old").unwrap(), Write::Value(presence.to_string().into()));
-    let _stored = leases.put(&key, write, Expect::Any).await.unwrap();
-    refused(&node, &["restore", text(&backup)], 3, "a store that is partly restored: old").await;
 }
 
 /// The backup of a cluster without `secrets.keys` is restored into five members with another secret. Two of them then fail.

@@ -132,8 +132,9 @@ fn each_bucket_without_an_age_and_each_table_has_a_retention() {
     let (_, kept) = page.split_once("## What is kept").unwrap();
     let mut names: BTreeSet<String> =
         SLOTS.iter().filter(|slot| slot.age == Age::None).map(|slot| slot.name.to_owned()).collect();
-    let local =
-        fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/local")).unwrap().map(|file| file.unwrap().path());
+    let local = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/local/schema"))
+        .unwrap()
+        .map(|file| file.unwrap().path());
     for file in local.filter(|file| file.extension().is_some_and(|kind| kind == "sql")) {
         let schema = fs::read_to_string(file).unwrap().replace("IF NOT EXISTS ", "");
         names.extend(schema.split("CREATE TABLE ").skip(1).map(|table| table.split(' ').next().unwrap().to_owned()));

@@ -46,7 +46,7 @@ async fn local_leases_end_with_the_process_and_records_stay() {
     }
 }
 
-/// Three nodes of one user name no `store_dir`. The first has stored a secret where release 0.2.0 put it.
+/// Three nodes run under one user. Only the first names a `store_dir`: the user's shared one.
 #[tokio::test]
 async fn local_nodes_with_their_own_databases_have_their_own_stores() {
     let dir = tempfile::tempdir().unwrap();
@@ -59,14 +59,14 @@ async fn local_nodes_with_their_own_databases_have_their_own_stores() {
         node
     };
     let shared = json!({"store_dir": dir.path().join("crewlet/broker")});
-    for (name, stream) in [("A", shared), ("B", json!({})), ("C", json!({}))] {
+    for (name, stream) in [("A", shared.clone()), ("B", json!({})), ("C", json!({}))] {
         let mut node = start(name, stream).await;
         assert_eq!(node.crewlet(&["secrets", "set", name], "hush").await.0, 0);
         node.stop().await;
     }
     let mut running = Vec::new();
-    for name in ["C", "B", "A"] {
-        let node = start(name, json!({})).await;
+    for (name, stream) in [("C", json!({})), ("B", json!({})), ("A", shared)] {
+        let node = start(name, stream).await;
         let secrets = &node.get("/secrets").await.unwrap().1["secrets"];
         assert_eq!((&secrets[0]["name"], &secrets[1]), (&json!(name), &Value::Null));
         running.push(node);

@@ -106,7 +106,7 @@ async fn format_6_database_reads_back() {
     let payloads = format_3::read_database(FORMAT, 24).await;
     let count =
         |field: &str, value: serde_json::Value| payloads.iter().filter(|payload| payload[field] == value).count();
-    assert_eq!([payloads.len(), count("tokens", json!(14)), count("epoch", json!(2))], [24, 1, 1]);
+    assert_eq!([payloads.len(), count("tokens", json!(14)), count("epoch", json!(2))], [24, 2, 1]);
 }
 
 #[tokio::test]

@@ -9,8 +9,8 @@
 //! | [`config`] | the node file |
 //! | [`http`] | the operator's API, the probes, and the leases and charges of HTTP clients |
 //! | `duties` | work that one node does for the fleet. A new duty is one module there, and its row in `duties::ALL` |
-//! | [`inbox`] | how deliveries reach the seats |
-//! | [`turn`] | one run of an agent |
+//! | `inbox` | how deliveries reach the seats |
+//! | `turn` | one run of an agent |
 //! | [`mcp`] | the MCP servers that the seats of a node share |
 //! | [`control`] | follows the fleet's activation pointer, and applies what it names |
 //! | `status` | reads the fleet, its failure tolerance, placements and budgets |

@@ -7,7 +7,7 @@
 //! So processes broadcast their places, and only the fleet's first waiter claims. The order is only a hint: the claim
 //! decides, so a lost message costs time or fairness, and never gives a lease two holders.
 //!
-//! Uses `queue` and [`Successor`](crate::lease::Successor). Protocol: "Waiting in line" in `docs/internals/leases.md`.
+//! Uses `queue` and `lease::successor`. Protocol: "Waiting in line" in `docs/internals/leases.md`.
 //! Tests: `engine/tests/engine/waiters.rs`, `engine/node/src/http/services/leases/tests`.
 
 mod line;

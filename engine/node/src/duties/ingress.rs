@@ -1,6 +1,6 @@
 //! Webhooks: stored as they come, and verified by one node of the fleet, which puts them into the inbox of their seat.
 //!
-//! A draining node stores them, too. The node that verifies holds the lease `worker:ingress`. Uses [`crate::inbox`].
+//! A draining node stores them, too. The node that verifies holds the lease `worker:ingress`. Uses `crate::inbox`.
 //! Tests: `inbox/tests.rs`, `inbox/tests/webhooks.rs`.
 
 mod retries;

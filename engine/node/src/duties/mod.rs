@@ -1,6 +1,6 @@
-//! Work that one node does for the whole fleet. A new duty is one module here, and its row in [`ALL`].
+//! Work that one node does for the whole fleet. A new duty is one module here, and its row in `ALL`.
 //!
-//! `maintenance.rs` is an example. Uses [`crate::plane::duty`]. Tests: named in each module.
+//! `maintenance.rs` is an example. Uses `crate::plane::duty`. Tests: named in each module.
 
 pub(crate) mod backups;
 mod departed;

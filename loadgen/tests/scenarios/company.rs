@@ -50,7 +50,8 @@ fn company_on_two_nodes_works_and_charges_every_message_once() {
 #[test]
 fn company_with_bound_seats_and_a_template_goes_on_after_a_kill() {
     let args = "--bound --kill --sealed --ceilings --prompt 2000 --nodes 2 --seats 40 --rate 5/s --lease-ttl 8s --brokers 1 --duration 16s";
-    let ended = Running::scenario("company", args).end();
+    // The check `dark` limits how long the takeover lasts.
+    let ended = Running::scenario_alone("company", args);
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
     let report = ended.report();
     valid(&report);

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use engine::env::Env;
 use engine::tasks;
+use parking_lot::{RecursiveRwLock, RecursiveRwLockReadGuard};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -23,12 +24,16 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Time limit from a signal to the end. The run waits up to 30 s for operations in flight.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
 
+/// Runs share the machine, except one that judges a time.
+static MACHINE: RecursiveRwLock<()> = RecursiveRwLock::new(());
+
 /// A running `loadgen`. The end of the test kills it.
 pub(crate) struct Running {
     child: Child,
     lines: Receiver<String>,
     heard: Vec<String>,
     dir: TempDir,
+    _share: Option<RecursiveRwLockReadGuard<'static, ()>>,
 }
 
 /// The output of a finished run.
@@ -38,6 +43,13 @@ pub(crate) struct Ended {
     pub(crate) stdout: String,
     pub(crate) stderr: String,
     dir: TempDir,
+}
+
+/// Adds a scenario's arguments, and returns the directory of its report.
+fn add_scenario(command: &mut Command, name: &str, args: &str) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    command.args(["-v", name]).args(args.split_whitespace()).arg("--table").arg("--out").arg(dir.path().join("report"));
+    dir
 }
 
 impl Running {
@@ -61,18 +73,25 @@ impl Running {
         Running::scenario_by(command, name, args)
     }
 
+    /// Runs a scenario to its end while no other one runs, because their CPU and synced writes would delay it.
+    pub(crate) fn scenario_alone(name: &str, args: &str) -> Ended {
+        let _machine = MACHINE.write();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
+        let dir = add_scenario(&mut command, name, args);
+        Running::spawn(command, dir, None).end()
+    }
+
     fn scenario_by(mut command: Command, name: &str, args: &str) -> Running {
-        let dir = tempfile::tempdir().unwrap();
-        command
-            .args(["-v", name])
-            .args(args.split_whitespace())
-            .arg("--table")
-            .arg("--out")
-            .arg(dir.path().join("report"));
+        let dir = add_scenario(&mut command, name, args);
         Running::start(command, dir)
     }
 
-    pub(crate) fn start(mut command: Command, dir: TempDir) -> Running {
+    pub(crate) fn start(command: Command, dir: TempDir) -> Running {
+        // A test may start a second run, which must not wait behind a writer.
+        Running::spawn(command, dir, Some(MACHINE.read()))
+    }
+
+    fn spawn(mut command: Command, dir: TempDir, share: Option<RecursiveRwLockReadGuard<'static, ()>>) -> Running {
         let stdout = File::create(dir.path().join("stdout")).unwrap();
         command.env_remove("RUST_LOG").stdin(Stdio::null()).stdout(stdout).stderr(Stdio::piped());
         let mut child = command.spawn().unwrap();
@@ -80,7 +99,7 @@ impl Running {
         let (said, lines) = mpsc::channel();
         let listen = move || stderr.lines().map_while(Result::ok).try_for_each(|line| said.send(line)).is_ok();
         tasks::thread("stderr", listen).unwrap();
-        Running { child, lines, heard: Vec::new(), dir }
+        Running { child, lines, heard: Vec::new(), dir, _share: share }
     }
 
     /// Waits for a line on stderr that contains this text.

@@ -43,20 +43,17 @@ impl Counted {
 }
 
 impl Counted {
-    /// Measures a repeatable read several times and keeps the cheapest result, since stale replicas and late replies cost
-    /// extra requests.
+    /// Measures a repeatable read several times. Stale replicas and late replies cost extra requests, so it keeps the runs
+    /// with the fewest. Of those it takes the median of the rounds, because a late reply can also join two rounds.
     async fn least<T, E>(&mut self, operation: &str, work: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
-        let mut least: Option<(Result<T, E>, Cost)> = None;
+        let mut runs = Vec::new();
         for _ in 0..5 {
-            let (output, cost) = Box::pin(Meter::measure(work())).await;
-            let cheaper = |(before, least): &(Result<T, E>, Cost)| {
-                output.is_ok() && (before.is_err() || (cost.requests, cost.rounds) < (least.requests, least.rounds))
-            };
-            if least.as_ref().is_none_or(cheaper) {
-                least = Some((output, cost));
-            }
+            runs.push(Box::pin(Meter::measure(work())).await);
         }
-        let (output, cost) = least.expect("it was done");
+        runs.sort_by_key(|(output, cost)| (output.is_err(), cost.requests, cost.rounds));
+        let fewest = runs[0].1.requests;
+        let equal = runs.iter().take_while(|(output, cost)| output.is_ok() && cost.requests == fewest).count();
+        let (output, cost) = runs.swap_remove(equal / 2);
         self.rows.push((format!("{}: {operation}", self.family), cost));
         output
     }

@@ -148,6 +148,21 @@ mod brokers {
         blocks::list(home).unwrap().into_iter().rfind(is_log).unwrap()
     }
 
+    /// A server tries to write a snapshot when it stops. Without one, its log replaces every lost block.
+    async fn restart_with_a_snapshot(cluster: &Cluster, member: &Member) {
+        for _ in 0..3 {
+            member.terminate().await.unwrap();
+            let group = member.directory.join(LOGS).join(last_log_block(&member.directory).stream);
+            let has_snapshot = !blocks::names(&group.join("snapshots")).unwrap().is_empty();
+            member.start().await.unwrap();
+            cluster.ready(Duration::from_secs(90)).await.unwrap();
+            if has_snapshot {
+                return;
+            }
+        }
+        panic!("three stops wrote no snapshot");
+    }
+
     fn stream_blocks(member: &Member) -> Vec<PathBuf> {
         let all = blocks::list(&member.directory).unwrap().into_iter().filter(|block| block.stream == STREAM);
         all.map(|block| member.directory.join(block.path)).collect()
@@ -255,9 +270,7 @@ mod brokers {
         ask(&client, &format!("$JS.API.STREAM.CREATE.{STREAM}"), &settings, |_| true).await;
         write(&client, (0..27).chain([15, 17, 27])).await;
         stored(&cluster, 28).await;
-        // A stop writes the snapshot.
-        member.restart().await.unwrap();
-        cluster.ready(Duration::from_secs(90)).await.unwrap();
+        restart_with_a_snapshot(&cluster, member).await;
         ask(&client, &format!("$JS.API.STREAM.PURGE.{STREAM}"), &json!({"filter": "k.0"}), |_| true).await;
         write(&client, (1..9).chain(28..30)).await;
         stored(&cluster, 29).await;

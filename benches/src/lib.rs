@@ -37,11 +37,12 @@ pub fn record() -> LeaseRecord {
     LeaseRecord {
         resource: "seat:s00042".into(),
         owner: Some("n007:9f86d081884c7d65".into()),
-        epoch: Some(7),
+        epoch: None,
+        base: Some(1_767_323_045_148_754),
         claim: Some("a3c59ff1b2d4e608".into()),
         ttl_ms: 45_000,
-        protocol: 3,
-        preferred: Some("n007".into()),
+        protocol: coordproto::lease::PROTOCOL,
+        under: None,
         meta: None,
         acquired_at: "2026-01-02T03:04:05.678Z".parse().ok(),
     }

@@ -20,7 +20,7 @@ use coordproto::key::{Key, Resource};
 use coordproto::lease::{Expiry, step};
 use coordproto::listing::{self, Collected, Index, StreamState, Version};
 use coordproto::record::budget::BudgetRecord;
-use coordproto::record::lease::{EpochRecord, LeaseRecord};
+use coordproto::record::lease::LeaseRecord;
 use coordproto::tally::{self, Ceilings};
 use coordproto::window::{Label, Windows, Zone};
 use engine::env::Env;
@@ -43,15 +43,13 @@ const PLAIN: &str = "seat:s00042";
 const ESCAPED: &str = "seat:Équipe de nuit/α.1";
 
 /// All paths, in the order of the tables.
-pub const ALL: [Path; 34] = [
+pub const ALL: [Path; 32] = [
     Path::quick("key: encode, plain", || on(PLAIN.to_owned(), |name| done(Resource::parse(name)))),
     Path::quick("key: encode, escaped", || on(ESCAPED.to_owned(), |name| done(Resource::parse(name)))),
     Path::quick("key: decode, plain", || decoded(PLAIN)),
     Path::quick("key: decode, escaped", || decoded(ESCAPED)),
     Path::quick("lease record: encode", || on(record(), |record| done(record.encode()))),
-    Path::quick("lease record: decode", || on(record().encode(), |wire| done(LeaseRecord::decode(wire)))),
-    Path::quick("epoch record: encode", || on(epoch(), |record| done(record.encode()))),
-    Path::quick("epoch record: decode", || on(epoch().encode(), |wire| done(EpochRecord::decode(wire)))),
+    Path::quick("lease record: decode", || on(record().encode(), |wire| done(LeaseRecord::decode(wire, 1_234_567)))),
     Path::quick("budget record: encode", || on(budget(), |record| done(record.encode()))),
     Path::quick("budget record: decode", || on(budget().encode(), |wire| done(BudgetRecord::decode(wire)))),
     Path::quick("acknowledgement: stored", || on(STORED.to_vec(), |reply| done(puback::parse(reply)))),
@@ -157,10 +155,6 @@ pub fn windows() -> Windows {
 
 fn ceilings(day: u64) -> Ceilings {
     Ceilings::parse([("day", day), ("month", 99_999_999)]).expect("two ceilings")
-}
-
-fn epoch() -> EpochRecord<'static> {
-    EpochRecord { resource: PLAIN.into(), epoch: 7, preferred: Some("n007".into()), newer: Default::default() }
 }
 
 fn decoded(name: &str) -> Box<dyn Work> {

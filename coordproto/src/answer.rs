@@ -114,9 +114,18 @@ pub enum Cause {
     },
     /// The record to write again is larger than the broker's current limit.
     TooLarge(Box<str>),
+    /// This bucket, which the process had opened, is gone with its records. Only a new handle creates it again.
+    BucketLost(Box<str>),
+    /// A later release has upgraded the store to this lease protocol.
+    LaterProtocol(u32),
 }
 
 impl Cause {
+    /// Whether every retry fails in the same way, until a process is restarted or upgraded.
+    pub fn is_final(&self) -> bool {
+        matches!(self, Cause::BucketLost(_) | Cause::LaterProtocol(_))
+    }
+
     /// A value that cannot be decoded, with the decoder's error. That can quote the whole value, so a long text loses its
     /// middle. Its start says what is wrong, and its end says where.
     pub fn undecodable(what: impl fmt::Display) -> Cause {
@@ -149,6 +158,12 @@ impl fmt::Display for Cause {
             Cause::Undecodable(what) => write!(f, "an undecodable record: {what}"),
             Cause::Contended { rounds } => write!(f, "contended for {rounds} rounds"),
             Cause::TooLarge(what) => write!(f, "more than the broker takes: {what}"),
+            Cause::BucketLost(bucket) => {
+                write!(f, "the brokers have lost the bucket {bucket} with its records. Connect again to create it")
+            }
+            Cause::LaterProtocol(protocol) => {
+                write!(f, "the store has the later lease protocol {protocol}. Upgrade this program")
+            }
             Cause::TooMany { keys, most } => write!(f, "{keys} keys under one filter, at most {most} can be certified"),
         }
     }

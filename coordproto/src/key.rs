@@ -19,6 +19,13 @@ pub const KEY_BYTES_MAX: usize = 1024;
 /// An escape without its digits. Encoding never produces it.
 const BARRIER: &str = "=";
 
+/// The first segments of a [`KeyPrefix`]. Encoding never produces them.
+const GROUP: &str = "=group";
+const BUDGET: &str = "=budget";
+
+/// The longest name of a group or a budget, in bytes.
+const PREFIX_NAME_BYTES_MAX: usize = 64;
+
 /// The key of a record inside its bucket: escaped segments joined by `.`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key(Box<str>);
@@ -64,7 +71,8 @@ impl Key {
         let mut offset = 0;
         for segment in raw.as_bytes().split(|byte| *byte == b'.') {
             let segment = &raw[offset..offset + segment.len()];
-            if !is_plain(segment) {
+            let is_reserved = || offset == 0 && is_prefix_kind(segment);
+            if !is_plain(segment) && !is_reserved() {
                 undone(segment)
                     .map_err(|(at, rule)| BadArgument::new("key", raw, format!("{rule} at byte {}", offset + at)))?;
             }
@@ -83,13 +91,19 @@ impl Key {
         &self.0
     }
 
+    /// Whether the key lies below a [`KeyPrefix`], and so belongs to a group or a budget.
+    pub fn has_prefix(&self) -> bool {
+        self.0.split('.').next().is_some_and(is_prefix_kind)
+    }
+
     /// The names of the segments, unescaped.
     pub fn segments(&self) -> impl Iterator<Item = String> + '_ {
         self.names().map(Cow::into_owned)
     }
 
     fn names(&self) -> impl Iterator<Item = Cow<'_, str>> {
-        self.0.split('.').map(|s| unescape(s).expect("a key holds only what encoding produces"))
+        // Only the first segment of a prefix is not what encoding produces.
+        self.0.split('.').map(|segment| unescape(segment).unwrap_or(Cow::Borrowed(segment)))
     }
 }
 
@@ -103,6 +117,68 @@ impl Borrow<str> for Key {
     fn borrow(&self) -> &str {
         &self.0
     }
+}
+
+/// The part of a fleet's bucket that belongs to one group of shards or one budget, such as `=group.orders`.
+///
+/// No name produces such a key, and the prefix does not count towards a name's length.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyPrefix(Box<str>);
+
+impl KeyPrefix {
+    /// The prefix of a group of shards.
+    ///
+    /// # Errors
+    /// A name that is empty, too long, or needs an escape.
+    pub fn group(name: &str) -> Result<KeyPrefix, BadArgument> {
+        KeyPrefix::new(GROUP, name)
+    }
+
+    /// The prefix of a budget.
+    ///
+    /// # Errors
+    /// As [`KeyPrefix::group`].
+    pub fn budget(name: &str) -> Result<KeyPrefix, BadArgument> {
+        KeyPrefix::new(BUDGET, name)
+    }
+
+    fn new(kind: &'static str, name: &str) -> Result<KeyPrefix, BadArgument> {
+        if name.len() > PREFIX_NAME_BYTES_MAX || !is_plain(name) {
+            let rule = format!("1 to {PREFIX_NAME_BYTES_MAX} of A-Z a-z 0-9 _ -");
+            return Err(BadArgument::new(&kind["=".len()..], name, rule));
+        }
+        Ok(KeyPrefix(format!("{kind}.{name}.").into()))
+    }
+
+    /// The same key below this prefix.
+    pub fn key(&self, key: &Key) -> Key {
+        Key([&*self.0, key.as_str()].concat().into())
+    }
+
+    /// The same filter below this prefix.
+    pub fn filter(&self, filter: &Filter) -> Filter {
+        Filter([&*self.0, filter.as_str()].concat().into())
+    }
+
+    /// The resource of the same name below this prefix.
+    pub fn resource(&self, resource: Resource) -> Resource {
+        Resource { key: self.key(&resource.key), name: resource.name }
+    }
+
+    /// The resource of a record below this prefix.
+    ///
+    /// # Errors
+    /// A key elsewhere, or one that no resource's name produces.
+    pub fn resource_at(&self, key: &Key) -> Result<Resource, BadArgument> {
+        let elsewhere = || BadArgument::new("key", key.as_str(), format!("not below {}", self.0));
+        let rest = key.0.strip_prefix(&*self.0).ok_or_else(elsewhere)?;
+        let name = Resource::from_key(&Key(rest.into()))?.name;
+        Ok(Resource { name, key: key.clone() })
+    }
+}
+
+fn is_prefix_kind(segment: &str) -> bool {
+    matches!(segment, GROUP | BUDGET)
 }
 
 /// The first segment of a name, which selects one kind of record: `seat`, `node`, `worker`.
@@ -177,6 +253,11 @@ impl Filter {
     /// Every key of a bucket, for a bucket with one kind of record.
     pub fn every() -> Filter {
         Filter(">".into())
+    }
+
+    /// The keys that have one segment.
+    pub fn one_segment() -> Filter {
+        Filter("*".into())
     }
 
     /// Only this key.
@@ -450,6 +531,24 @@ mod tests {
         ] {
             let error = Key::parse(raw).unwrap_err();
             assert!(error.rule.contains(rule), "{raw:?}: {error}");
+        }
+    }
+
+    #[test]
+    fn prefix_keeps_a_name_of_any_length_apart_from_the_fleet() {
+        let prefix = KeyPrefix::group("orders").unwrap();
+        for name in ["seat:a".to_owned(), format!("seat:{}", "a".repeat(KEY_BYTES_MAX - "seat.".len()))] {
+            let shard = prefix.resource(Resource::parse(&name).unwrap());
+            let key = Key::parse(shard.key().as_str()).unwrap();
+            assert!(key.has_prefix() && key.as_str().starts_with("=group.orders.seat.a"));
+            assert_eq!(prefix.resource_at(&key).unwrap().name(), name);
+            assert!(Resource::from_key(&key).is_err() && KeyPrefix::group("order").unwrap().resource_at(&key).is_err());
+            assert!(prefix.filter(&Class::seat().filter()).selects(key.as_str()));
+            assert!(!Class::seat().filter().selects(key.as_str()) && !Filter::one_segment().selects(key.as_str()));
+        }
+        assert!(Key::parse("seat.=group").is_err());
+        for name in ["", "a.b", &"a".repeat(65)] {
+            assert_eq!(KeyPrefix::budget(name).unwrap_err().what, "budget");
         }
     }
 

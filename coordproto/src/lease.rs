@@ -10,33 +10,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::answer::BadArgument;
-use crate::key::{Class, Resource};
+use crate::key::Resource;
 use crate::record::check_depth;
 use crate::record::lease::{LeaseRecord, Under};
 use crate::slot::DUTY_TTL_MAX;
 
 /// The lease protocol that this build speaks.
-pub const PROTOCOL: u32 = 4;
-
-/// The lease protocol of release 0.1.0. It claims a seat in three writes, and reads an epoch only from the lease's
-/// record.
-pub const THREE_WRITES_PROTOCOL: u32 = 3;
-
-/// The oldest protocol that a build of `protocol` can run beside. While a lease of a still older one is live, that
-/// build claims no seats.
-pub fn oldest_beside(protocol: u32) -> u32 {
-    if protocol == THREE_WRITES_PROTOCOL + 1 { THREE_WRITES_PROTOCOL } else { protocol }
-}
+pub const PROTOCOL: u32 = 5;
 
 /// The shortest TTL that outlasts an election. A third of it passes before a renewal is due, and an election takes up
 /// to 9 s.
 pub const SOUND_TTL_MIN: Duration = Duration::from_secs(20);
-
-/// The class of the keys that record the protocols in use. No resource may use it.
-pub const PROTOCOL_CLASS: &str = "protocol";
 
 /// Whether leases of this class live in the bucket whose age is the lease TTL.
 pub fn ends_by_age(class: &str) -> bool {
@@ -52,42 +40,26 @@ pub struct LeaseRequest {
     pub owner: Arc<str>,
     /// How long the lease lasts without a renewal.
     pub ttl: Duration,
-    /// The node on which the resource should run; `None` keeps the recorded hint.
-    pub preferred: Option<String>,
-    /// The holder's data about itself; `None` keeps the recorded data.
+    /// The holder's data about itself.
     pub meta: Option<Value>,
 }
 
 impl LeaseRequest {
-    /// A request without a hint or holder data.
+    /// A request without holder data.
     pub fn new(resource: Resource, owner: impl Into<Arc<str>>, ttl: Duration) -> LeaseRequest {
-        LeaseRequest { resource, owner: owner.into(), ttl, preferred: None, meta: None }
+        LeaseRequest { resource, owner: owner.into(), ttl, meta: None }
     }
 
     /// Checks the request against the rules. `lease_ttl` is the longest TTL that the `leases` bucket allows.
     ///
     /// # Errors
-    /// A reserved class, an empty owner or hint, or a TTL that is zero, finer than a millisecond, or above its maximum.
+    /// An empty owner, or a TTL that is zero, finer than a millisecond, or above its maximum.
     pub fn check(&self, lease_ttl: Duration) -> Result<(), BadArgument> {
-        if self.resource.class() == PROTOCOL_CLASS {
-            return Err(BadArgument::new(
-                "resource",
-                self.resource.name(),
-                "this class is reserved for the protocol gate",
-            ));
-        }
         if self.owner.is_empty() {
             return Err(BadArgument::new("owner", "", "an owner cannot be empty"));
         }
         if let Some(meta) = &self.meta {
             check_depth("meta", meta)?;
-        }
-        if self.preferred.as_deref() == Some("") {
-            return Err(BadArgument::new(
-                "preferred",
-                "",
-                "a hint names a node; leave it out to keep the one on record",
-            ));
         }
         let bad_ttl =
             |rule: String| Err(BadArgument::new("ttl", format!("{:?} for {}", self.ttl, self.resource), rule));
@@ -109,6 +81,17 @@ impl LeaseRequest {
         }
         Ok(())
     }
+}
+
+/// A version of a lease's record that a claim may replace without reading it: a release, or a tenure that its holder offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownVersion {
+    /// The record's revision.
+    pub revision: u64,
+    /// Its fencing token.
+    pub token: u64,
+    /// A base that was in force before the revision was learnt. Under another one, the revision can name a live lease.
+    pub base: u64,
 }
 
 /// What ends a record.
@@ -155,19 +138,10 @@ impl LeaseRecord {
         self.owner.as_deref() == Some(owner) && self.epoch == Some(epoch)
     }
 
-    /// Whether this seat's epoch, if it has one, is still only in its counter. A claim in two writes leaves it there
-    /// until the first renewal.
-    pub fn awaits_epoch(&self) -> bool {
-        self.owner.is_some()
-            && self.epoch.is_none()
-            && self.protocol > THREE_WRITES_PROTOCOL
-            && self.resource.starts_with("seat:")
-    }
-
     /// The record that a release or a rollback leaves.
     #[must_use]
     pub fn released(self) -> LeaseRecord {
-        LeaseRecord { owner: None, claim: None, acquired_at: None, ..self }
+        LeaseRecord { owner: None, claim: None, acquired_at: None, under: None, ..self }
     }
 
     /// Whether the holder's renewals are barred. See [`LeaseRecord::barred`].
@@ -223,20 +197,18 @@ impl Under {
 /// What a claim does about the record it found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step<'a> {
-    /// The resource is free: win the record.
+    /// The resource is free: begin a new tenure.
     Win,
     /// The claimer already holds it: write it again with a new deadline.
     Extend {
         /// The epoch, unchanged.
         epoch: u64,
     },
-    /// The same owner has another claim under way, or abandoned one. Wait a moment, then take its place.
-    ConcurrentOwnClaim,
-    /// A peer holds it, or has a claim under way.
+    /// A peer holds it.
     Refuse {
         /// The peer.
         by: &'a str,
-        /// Its epoch, once committed.
+        /// Its epoch. An older protocol's unfinished claim has none.
         epoch: Option<u64>,
     },
 }
@@ -247,15 +219,10 @@ pub fn step<'a>(record: Option<&'a LeaseRecord>, live: bool, owner: &str) -> Ste
         Some(LeaseRecord { owner: Some(by), epoch, .. }) if live => match epoch {
             _ if by != owner => Step::Refuse { by, epoch: *epoch },
             Some(epoch) => Step::Extend { epoch: *epoch },
-            None => Step::ConcurrentOwnClaim,
+            None => Step::Win,
         },
         _ => Step::Win,
     }
-}
-
-/// The classes that the protocol gate checks.
-pub fn gated_classes() -> [Class; 2] {
-    [Class::node(), Class::seat()]
 }
 
 #[cfg(test)]
@@ -272,7 +239,8 @@ mod tests {
             claim: None,
             ttl_ms: 45_000,
             protocol: PROTOCOL,
-            preferred: Some("n1".into()),
+            base: None,
+            under: None,
             meta: Some(Value::Bool(true)),
             acquired_at: None,
         }
@@ -294,7 +262,7 @@ mod tests {
             (Some(&released), false, Step::Win),
             (Some(&mine), true, Step::Extend { epoch: 4 }),
             (Some(&mine), false, Step::Win),
-            (Some(&in_flight), true, Step::ConcurrentOwnClaim),
+            (Some(&in_flight), true, Step::Win),
             (Some(&in_flight), false, Step::Win),
             (Some(&peers), true, Step::Refuse { by: "peer", epoch: Some(4) }),
             (Some(&peers), false, Step::Win),
@@ -302,25 +270,6 @@ mod tests {
         ] {
             assert_eq!(step(found, live, "me"), want, "{found:?} live={live}");
         }
-    }
-
-    #[test]
-    fn only_a_held_seat_of_this_protocol_awaits_its_epoch() {
-        let won = record(Some("n"), None);
-        assert!(won.awaits_epoch());
-        for other in [
-            record(Some("n"), Some(1)),
-            record(None, None),
-            LeaseRecord { protocol: THREE_WRITES_PROTOCOL, ..won.clone() },
-            LeaseRecord { resource: "node:a".into(), ..won },
-        ] {
-            assert!(!other.awaits_epoch(), "{other:?}");
-        }
-    }
-
-    #[test]
-    fn only_protocol_four_claims_beside_an_older_one() {
-        assert_eq!([2, 3, 4, 5].map(oldest_beside), [2, 3, 3, 5]);
     }
 
     #[test]
@@ -347,12 +296,9 @@ mod tests {
     }
 
     #[test]
-    fn a_release_keeps_the_counter_and_the_hint() {
+    fn a_release_keeps_the_token() {
         let released = record(Some("n"), Some(9)).released();
-        assert_eq!(
-            (released.owner.as_deref(), released.epoch, released.preferred.as_deref()),
-            (None, Some(9), Some("n1"))
-        );
+        assert_eq!((released.owner.as_deref(), released.epoch), (None, Some(9)));
         assert_eq!(released.meta, Some(Value::Bool(true)));
     }
 
@@ -367,9 +313,7 @@ mod tests {
             (terms("move:a", DUTY_TTL_MAX + Duration::from_secs(1)), "at most 3 h (10800 s)"),
             (terms("worker:a", Duration::ZERO), "at least a millisecond"),
             (terms("worker:a", Duration::from_micros(1_500)), "whole number of milliseconds"),
-            (terms("protocol:3", TTL), "reserved"),
             (LeaseRequest { owner: "".into(), ..terms("seat:a", TTL) }, "an owner cannot be empty"),
-            (LeaseRequest { preferred: Some(String::new()), ..terms("seat:a", TTL) }, "a hint names a node"),
         ] {
             let error = bad.check(TTL).unwrap_err();
             assert!(error.rule.contains(rule), "{error}");

@@ -232,19 +232,19 @@ table! {
         removed_by: RemovedBy::Age,
         on_unknown: OnUnknown::Holds("a holder keeps its lease until its own deadline; a claim is not held"),
     }
-    DUTIES: "Every other lease: singleton duties, and claims on work under way" {
+    DUTIES: "Every other lease: locks, singleton duties, and the members and shards of groups" {
         name: "duties",
         age: Age::AtLeast(DUTY_TTL_MAX),
         because: "each record ends at its own deadline; a shorter age would delete a live lease",
         removed_by: RemovedBy::Age,
         on_unknown: OnUnknown::Holds("as for a seat; a duty with an unknown claim does not run this time"),
     }
-    EPOCHS: "The fencing counters, one for every resource ever leased, and placement hints" {
+    EPOCHS: "The two bases of the fencing tokens, and the seats that each node held last" {
         name: "epochs",
         age: Age::None,
-        because: "a counter that restarts does not fence; only that of a client node's self-made id is deleted",
+        because: "a base that restarts does not fence; the placer purges hints that place no seat",
         removed_by: RemovedBy::Nothing,
-        on_unknown: OnUnknown::Closed("the engine never hands out an unacknowledged token, and the claim is not held"),
+        on_unknown: OnUnknown::Closed("the engine hands out no token under an unconfirmed base, and the claim is not held"),
     }
     CONFIG: "Which revision of the company is current: the pointer, whose revision is the fence, and the body. Since when each schedule is unchanged" {
         name: "config",
@@ -288,7 +288,7 @@ table! {
         removed_by: RemovedBy::Age,
         on_unknown: OnUnknown::Holds("known cooldowns stay in force"),
     }
-    BUDGETS: "What was spent in the current calendar windows, and when a call was last refused" {
+    BUDGETS: "What the company and each budget of a program spent in the current calendar windows, and when a call was last refused" {
         name: "budgets",
         age: Age::Fixed(days(32)),
         because: "the longest window is a month of 31 days and one hour",
@@ -454,7 +454,7 @@ mod tests {
             );
             assert!(!(aged && slot.is_swept()), "{}: the age takes its markers", slot.name);
         }
-        assert!(!EPOCHS.is_swept(), "a counter is never removed");
+        assert!(!EPOCHS.is_swept(), "a base is never removed");
         assert!(POSITIONS.is_swept(), "a pause is");
         let removed_by = |removed_by| Slot { name: "local", removed_by, ..SECRETS };
         assert!(removed_by(RemovedBy::Operations("anybody")).is_swept());

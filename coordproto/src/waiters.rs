@@ -2,10 +2,9 @@
 //!
 //! See `docs/internals/leases.md`. Tests: `engine/node/src/http/services/leases/tests/waiting.rs`.
 
-use std::time::Duration;
-
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+
+use crate::lease::KnownVersion;
 
 /// A message to the nodes that wait for one lease.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,40 +22,12 @@ pub enum Notice {
     },
     /// A client has asked to release the tenure with this fencing token.
     Releasing(u64),
-    /// That release is stored.
-    Released(u64),
-    /// The first waiter can replace this tenure in one write.
-    Prepared(Tenure),
-    /// The holder has asked to release this tenure, with the right secret. The first waiter may replace it.
-    Offered(Tenure),
+    /// That release is stored. The first waiter replaces its version without a read.
+    Released(u64, Option<KnownVersion>),
+    /// The holder has stopped, or has asked for the release with the right secret. The first waiter may replace this version.
+    Offered(KnownVersion),
     /// A waiter has replaced the offered tenure with this fencing token.
     Replaced(u64),
-}
-
-/// A holder's record, as the first waiter has read it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Tenure {
-    /// The record's owner.
-    pub owner: String,
-    /// Its fencing token.
-    pub token: u64,
-    /// Its TTL.
-    pub ttl_ms: u64,
-    /// The record's revision.
-    pub revision: u64,
-    /// When it ends without a renewal, on the broker's clock.
-    pub ends_at: Timestamp,
-}
-
-impl Tenure {
-    /// The tenure with these fields.
-    pub fn new(owner: String, token: u64, ttl_ms: u64, (revision, ends_at): (u64, Timestamp)) -> Tenure {
-        Tenure { owner, token, ttl_ms, revision, ends_at }
-    }
-
-    /// How long each of its writes lasts.
-    pub fn ttl(&self) -> Duration {
-        Duration::from_millis(self.ttl_ms)
-    }
+    /// A waiter has found another version than the offered one with this fencing token, so the holder writes the release.
+    Declined(u64),
 }

@@ -38,6 +38,8 @@ pub struct Info {
     pub subjects: Subjects,
     bytes: u64,
     leader_since: Option<Timestamp>,
+    /// The name of a server outside any cluster.
+    single_server: Option<Box<str>>,
     reply: Bytes,
     config: Range<usize>,
 }
@@ -114,6 +116,14 @@ impl Info {
         self.leader_since
     }
 
+    /// The name of the server that leads the stream, also outside a cluster.
+    pub fn leader(&self) -> Option<&str> {
+        match &self.leadership {
+            Leadership::Led(leader) => Some(leader),
+            Leadership::Single | Leadership::Leaderless => self.single_server.as_deref(),
+        }
+    }
+
     /// Every replica, the leader first. A server outside a cluster has none.
     ///
     /// # Errors
@@ -163,9 +173,8 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
     let mut limit = 0;
     let mut config = None;
     let mut state = None;
-    let mut leadership = Leadership::Leaderless;
+    let mut leader = Leader { leadership: Leadership::Leaderless, since: None, single_server: None };
     let mut refused = None;
-    let mut leader_since = None;
     let mut scan = Scan::object(payload)?;
     while let Some(name) = scan.field()? {
         match name {
@@ -176,7 +185,7 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
             b"created" => created = Some(time(&mut scan)?),
             b"ts" => ts = Some(time(&mut scan)?),
             b"state" => state = Some(State::read(&mut scan, payload)?),
-            b"cluster" => (leadership, leader_since) = cluster(&mut scan, payload)?,
+            b"cluster" => leader = cluster(&mut scan, payload)?,
             _ => {
                 scan.skip()?;
             }
@@ -194,12 +203,13 @@ pub fn parse(payload: &Bytes) -> Result<Reply<Info>, Garbage> {
         first_seq: state.first_seq.ok_or(Garbage("a stream without a first sequence"))?,
         last_seq: state.last_seq.ok_or(Garbage("a stream without a last sequence"))?,
         consumers: state.consumers,
-        leadership,
+        leadership: leader.leadership,
         total,
         limit,
         subjects: state.subjects,
         bytes: state.bytes,
-        leader_since,
+        leader_since: leader.since,
+        single_server: leader.single_server,
         reply: payload.clone(),
         config: config.ok_or(Garbage("a stream without a configuration"))?,
     }))
@@ -267,9 +277,16 @@ struct Replica<'a> {
     name: Cow<'a, str>,
 }
 
+/// What a reply says about the stream's leader.
+struct Leader {
+    leadership: Leadership,
+    since: Option<Timestamp>,
+    single_server: Option<Box<str>>,
+}
+
 /// A reply that names no leader is leaderless. So is one that lists the leader among the other members, because the leader did
 /// not send it. A server outside a cluster names itself.
-fn cluster(scan: &mut Scan<'_>, payload: &[u8]) -> Result<(Leadership, Option<Timestamp>), Garbage> {
+fn cluster(scan: &mut Scan<'_>, payload: &[u8]) -> Result<Leader, Garbage> {
     let mut named = false;
     let mut leader = None;
     let mut since = None;
@@ -289,13 +306,17 @@ fn cluster(scan: &mut Scan<'_>, payload: &[u8]) -> Result<(Leadership, Option<Ti
             }
         }
     }
+    let mut single_server = None;
     let leadership = match leader.filter(|name| !name.is_empty()) {
         None => Leadership::Leaderless,
-        Some(_) if !named => Leadership::Single,
+        Some(name) if !named => {
+            single_server = Some(name.into());
+            Leadership::Single
+        }
         Some(name) if replicas.iter().any(|replica| replica.name == name) => Leadership::Leaderless,
         Some(name) => Leadership::Led(name.into()),
     };
-    Ok((leadership, since))
+    Ok(Leader { leadership, since, single_server })
 }
 
 fn time(scan: &mut Scan<'_>) -> Result<Timestamp, Garbage> {
@@ -340,7 +361,7 @@ mod tests {
     #[test]
     fn a_stream_as_a_single_server_describes_it() {
         let info = info(r#","subjects":{"$KV.t.a":1,"$KV.t.b":1}"#, r#","cluster":{"leader":"solo"}"#);
-        assert_eq!(info.leadership, Leadership::Single);
+        assert_eq!((&info.leadership, info.leader()), (&Leadership::Single, Some("solo")));
         assert_eq!((info.messages, info.first_seq, info.last_seq, info.consumers), (2, 2, 3, 4));
         assert_eq!((info.total, info.limit), (2, 100_000));
         assert_eq!(info.ts, "2026-11-30T08:47:33.14980906Z".parse().unwrap());

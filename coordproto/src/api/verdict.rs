@@ -183,6 +183,43 @@ pub fn info(status: Option<u16>, payload: &Bytes, mut mark: StreamWatermark) -> 
     read(status, || info::parse(payload), admit, NO_STREAM)
 }
 
+/// One page of the names of an account's streams.
+#[derive(Debug, PartialEq, Eq)]
+pub struct StreamNames {
+    /// The names on this page.
+    pub names: Vec<String>,
+    /// How many there are on all pages.
+    pub total: usize,
+}
+
+/// The reply to a request for the names of the streams.
+pub fn stream_names(status: Option<u16>, payload: &[u8]) -> Judged<StreamNames> {
+    #[derive(serde::Deserialize)]
+    struct Page {
+        total: usize,
+        streams: Option<Vec<String>>,
+    }
+    #[derive(serde::Deserialize)]
+    struct Failure {
+        error: Refusal,
+    }
+    #[derive(serde::Deserialize)]
+    struct Refusal {
+        code: u16,
+        err_code: u16,
+    }
+    if let Some(status) = status {
+        return Judged::Wait(Err(settled(status_cause(status))));
+    }
+    if let Ok(Failure { error: Refusal { code, err_code } }) = serde_json::from_slice(payload) {
+        return Judged::Wait(Err(settled(Cause::Unavailable { code, err_code })));
+    }
+    match serde_json::from_slice(payload) {
+        Ok(Page { total, streams }) => Judged::Final(Ok(StreamNames { names: streams.unwrap_or_default(), total })),
+        Err(_) => Judged::Wait(Err(settled(Garbage("a list of streams that cannot be read")))),
+    }
+}
+
 /// Accepts a value, or the one error code that means "not found". After any other reply, another member may answer better.
 fn read<R, T>(
     status: Option<u16>,

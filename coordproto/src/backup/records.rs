@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{last, marker};
 use crate::record::budget::{Batches, BudgetRecord};
-use crate::record::lease::EpochRecord;
+use crate::record::token_base::BaseRecord;
 use crate::slot::{BUDGETS, CUSTODY, EPOCHS, OBJECTS, Slot};
 
 /// The key of the fleet's wrapped keys in `objects`. The manifest has that record, and a restore merges it.
@@ -16,38 +16,22 @@ fn class(key: &str) -> &str {
 
 /// Whether a backup takes a record. The others describe one store and its processes.
 pub fn is_copied(slot: &Slot, key: &str) -> bool {
-    if slot.name == OBJECTS.name {
-        class(key) != marker::KEY && key != FLEET_KEYS
-    } else {
-        slot.name != EPOCHS.name || class(key) != "protocol"
-    }
+    if slot.name == OBJECTS.name { class(key) != marker::KEY && key != FLEET_KEYS } else { slot.name != EPOCHS.name }
 }
 
-/// Whether a restore refuses a store with this record. Nodes without a company have counters too, but none of a seat. They
-/// also hand events to each other.
+/// Whether a restore refuses a store with this record. Nodes without a company also hand events to each other.
 pub fn is_data(slot: &Slot, key: &str) -> bool {
     let is_last_backup = slot.name == OBJECTS.name && key == last::KEY;
-    is_copied(slot, key)
-        && !is_last_backup
-        && slot.name != CUSTODY.name
-        && (slot.name != EPOCHS.name || class(key) == "seat")
+    is_copied(slot, key) && !is_last_backup && slot.name != CUSTODY.name
 }
 
-/// The fencing token that a record counts, 0 for any other record.
-pub fn token(slot: &Slot, value: &[u8]) -> u64 {
-    if slot.name == EPOCHS.name { EpochRecord::decode(value).map_or(0, |counter| counter.epoch) } else { 0 }
+/// The highest fencing token that a record of `epochs` allows, 0 for any other record.
+pub fn ceiling(slot: &Slot, value: &[u8]) -> u64 {
+    if slot.name == EPOCHS.name { BaseRecord::decode(value).map_or(0, |record| record.ceiling) } else { 0 }
 }
 
-/// The value to store in a restore with this floor. A value that does not decode stays, and is unknown as it was before.
-pub fn restored(slot: &Slot, value: Bytes, floor: u64) -> Bytes {
-    if slot.name == EPOCHS.name
-        && let Ok(mut counter) = EpochRecord::decode(&value)
-    {
-        // It names the revision of a lease, and leases are not restored.
-        counter.newer.remove("issued");
-        counter.epoch = counter.epoch.max(floor);
-        return counter.encode();
-    }
+/// The value to store under a new revision. A value that does not decode stays, and is unknown as it was before.
+pub fn restored(slot: &Slot, value: Bytes) -> Bytes {
     if slot.name == BUDGETS.name
         && let Ok(record) = BudgetRecord::decode(&value)
     {

@@ -50,6 +50,16 @@ impl Origin {
         Origin { created, leader_since, resets }
     }
 
+    /// When the stream was created.
+    pub fn created(&self) -> Timestamp {
+        self.created
+    }
+
+    /// How often the connection was lost, or the store went back to an older copy.
+    pub fn resets(&self) -> u64 {
+        self.resets
+    }
+
     /// Since when the leader leads, on its own clock. A stream with one replica has no such time.
     pub fn leader_since(&self) -> Option<Timestamp> {
         self.leader_since

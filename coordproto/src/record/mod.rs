@@ -17,6 +17,7 @@ pub mod custody;
 pub mod delivery;
 pub mod fire;
 pub mod follow;
+pub mod hints;
 pub mod history;
 pub mod integration;
 pub mod journal;
@@ -40,6 +41,7 @@ pub mod sandbox_run;
 pub mod seat_pause;
 pub mod secret;
 pub mod status;
+pub mod token_base;
 pub mod work;
 
 use std::io::{self, Write};
@@ -133,7 +135,7 @@ mod tests {
         let nested = |depth: usize| (0..depth).fold(Value::Null, |inner, _| Value::Array(vec![inner]));
         let read_back = |meta: Value| {
             let wire = serde_json::json!({"resource": "seat:a", "ttl_ms": 1, "protocol": 3, "meta": meta});
-            LeaseRecord::decode(&serde_json::to_vec(&wire).unwrap()).is_ok()
+            LeaseRecord::decode(&serde_json::to_vec(&wire).unwrap(), 1).is_ok()
         };
         for (depth, fits) in [(0, true), (DEPTH_MAX, true), (DEPTH_MAX + 1, false)] {
             assert_eq!(

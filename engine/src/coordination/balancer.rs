@@ -12,6 +12,7 @@
 //! `engine/node/src/seats/tests.rs`.
 
 mod claims;
+mod hints;
 mod map;
 mod messages;
 mod placer;
@@ -32,6 +33,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use self::claims::{Answers, Claims};
+use self::hints::Hints;
 use self::map::Place;
 use self::messages::{Message, Messages, subject_of};
 pub use self::messages::{SUBJECT, announce_end};
@@ -188,6 +190,7 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     releases: Arc<Releases<S>>,
     reports: Reports,
     placer: Placer,
+    hints: Hints,
     groups: Option<Arc<Groups>>,
     /// The last known live nodes. They are incomplete until the balancer `has_listed` them.
     nodes: BTreeMap<String, Node>,
@@ -247,7 +250,7 @@ enum BackgroundResult {
     Sent,
     /// A message of this balancer to itself.
     ToSelf(Message),
-    LookedAhead(Result<(), Error>),
+    HintsStored(Result<(), Error>),
 }
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
@@ -272,6 +275,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             releases: Arc::new(Releases::new(fleet.clone())),
             reports: Reports::default(),
             placer: Placer::default(),
+            hints: Hints::default(),
             groups: catalog.map(Groups::of),
             nodes: BTreeMap::new(),
             has_listed: false,
@@ -331,6 +335,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             self.tick_at = now + TICK;
             self.tick_reports();
             self.tick_placer();
+            self.tick_hints();
         }
         self.sweep();
         if is_tick { Step::Ticked } else { Step::Reacted }
@@ -355,8 +360,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             BackgroundResult::Ended { seat, ended } => self.ended(seat, ended),
             BackgroundResult::Sent => self.messages_in_flight -= 1,
             BackgroundResult::ToSelf(message) => self.hear(message),
-            BackgroundResult::LookedAhead(Ok(())) => {}
-            BackgroundResult::LookedAhead(Err(error)) => tracing::debug!(%error, "offered_seats_unread"),
+            BackgroundResult::HintsStored(stored) => self.stored_hints(stored),
         }
     }
 

@@ -1,10 +1,8 @@
-//! Many seats at a low cost: seats that end with their node's presence, and claims without a read.
+//! Many seats at a low cost: seats that end with their node's presence.
 //!
 //! Uses [`crate::lease`]. Tests: `tests/src/cases/lease_bound.rs`.
 
 use std::time::Duration;
-
-use coordproto::key::Resource;
 
 use super::{Acquire, Coordination, Error, Request};
 use crate::env::Instant;
@@ -39,7 +37,7 @@ impl<S: Store> Coordination<S> {
     /// As [`Coordination::acquire_as`], for a seat. In a fleet that [binds its seats](Coordination::bind_seats), it ends with
     /// `presence`, and a heartbeat is one write for all such seats.
     ///
-    /// The seat is bound within two seconds. If the presence ends before that, it stays a lease of its own.
+    /// The seat is bound by its first renewal. If the presence ends before that, it stays a lease of its own.
     ///
     /// ```no_run
     /// # use engine::{Acquire, Request};
@@ -58,14 +56,5 @@ impl<S: Store> Coordination<S> {
     /// As [`Coordination::acquire`], a name that is no seat, or a lease that is no presence of this process.
     pub async fn acquire_under(&self, presence: &Lease, request: Request) -> Result<Acquire<S>, Error> {
         self.claim(Some(presence), request).await
-    }
-
-    /// Saves the next claims of these seats their reads: see [`Leases::look_ahead`](crate::lease::Leases::look_ahead).
-    ///
-    /// # Errors
-    /// An invalid name, or unknown. The claims then read for themselves.
-    pub async fn look_ahead(&self, names: &[String]) -> Result<(), Error> {
-        let seats: Vec<Resource> = names.iter().map(|name| Resource::parse(name)).collect::<Result<_, _>>()?;
-        Ok(Box::pin(self.0.leases.look_ahead(&seats)).await?)
     }
 }

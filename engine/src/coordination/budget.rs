@@ -1,6 +1,6 @@
 //! A program's own budget: opened once with its zone and ceilings, and then charged in one call.
 //!
-//! Uses [`Budgets`] on a bucket of its own. Tests: `engine/tests/engine/budget.rs`.
+//! Uses [`Budgets`] below the budget's prefix in the fleet's bucket. Tests: `engine/tests/engine/budget.rs`.
 
 use std::future::IntoFuture;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Landing};
-use coordproto::key::Key;
+use coordproto::key::{Key, KeyPrefix};
 use coordproto::record::budget::Scope;
 use coordproto::reserve::{Hold, check_tokens};
 use coordproto::slot::{BUDGETS, days};
@@ -106,11 +106,11 @@ impl<S: Store> OpenBudget<S> {
                 .map_err(|error| BadArgument { what: "reservation_ttl", ..error })?;
         }
         let caps = Caps { org: ceilings(&self.total)?, seat: ceilings(&self.of_each_account)? };
-        let settings = self.coordination.own_settings("budget", &self.name)?;
-        let store = &self.coordination.0.store;
-        let bucket = settings.open(store, &BUDGETS).await?;
+        let prefix = KeyPrefix::budget(&self.name)?;
+        let bucket = self.coordination.bucket_of_budgets().await?;
         let shared = SharedBudget {
-            budgets: Budgets::over(bucket.clone()),
+            zone_key: prefix.key(&Key::parse(ZONE_KEY)?),
+            budgets: Budgets::over(bucket.clone(), Some(prefix)),
             coordination: self.coordination,
             name: self.name,
             bucket,
@@ -121,6 +121,17 @@ impl<S: Store> OpenBudget<S> {
         };
         shared.windows().await?;
         Ok(Budget { shared: Arc::new(shared), account: None })
+    }
+}
+
+impl<S: Store> Coordination<S> {
+    /// Opens the bucket at its first use, so that a program without a budget creates none.
+    async fn bucket_of_budgets(&self) -> Result<S::Bucket, Error> {
+        if let Some(bucket) = self.0.budgets.get() {
+            return Ok(bucket.clone());
+        }
+        let opened = self.0.settings.open(&self.0.store, &BUDGETS).await?;
+        Ok(self.0.budgets.get_or_init(|| opened).clone())
     }
 }
 
@@ -155,6 +166,7 @@ struct SharedBudget<S: Store> {
     bucket: S::Bucket,
     budgets: Budgets<S>,
     zone: Zone,
+    zone_key: Key,
     caps: Caps,
     reservation_ttl: Option<Duration>,
     /// When this process last stored the zone.
@@ -179,7 +191,7 @@ impl<S: Store> SharedBudget<S> {
             Some(other) if *other != own => Ok(Step::Keep(Some(other.clone()))),
             _ => Ok(Step::Put(Write::Value(own.clone()), None)),
         };
-        match modify(&self.bucket, &Key::parse(ZONE_KEY)?, Begin::Reading, ("store zone", &self.name), decide).await? {
+        match modify(&self.bucket, &self.zone_key, Begin::Reading, ("store zone", &self.name), decide).await? {
             None => Ok(()),
             Some(other) => {
                 let rule = format!("the budget {} counts its days in {}", self.name, String::from_utf8_lossy(&other));

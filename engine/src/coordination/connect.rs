@@ -116,8 +116,8 @@ impl Connect {
     /// Opens only the three buckets of leases, where a handle otherwise opens all 24 that a Crewlet node needs. Each bucket is a
     /// stream, and an account may have a limit of those.
     ///
-    /// Locks, elections and listings need no more. A [budget](Coordination::budget) opens one bucket of its own, and a group of
-    /// [shards](Coordination::shards) three. The methods for a node's records, such as [`Coordination::rate`], then panic.
+    /// Locks, elections, listings and [shards](Coordination::shards) need no more. The first [budget](Coordination::budget)
+    /// opens a fourth. The methods for a node's records, such as [`Coordination::rate`], then panic.
     pub fn leases_only(mut self) -> Connect {
         self.is_leases_only = true;
         self
@@ -152,9 +152,8 @@ impl Connect {
         }
         // The connected server says nothing about another domain. A lone server there refuses three replicas by name.
         let may_be_cluster = server.cluster.is_some() || access.domain().is_some();
-        let own_replicas = replicas.unwrap_or(if may_be_cluster { 3 } else { 1 });
         // The members choose the settings of their buckets, so a client that joins them demands none.
-        options.replicas = if access.is_join() { replicas.unwrap_or(1) } else { own_replicas };
+        options.replicas = replicas.unwrap_or(if may_be_cluster && !access.is_join() { 3 } else { 1 });
         let mut store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes());
         if access.is_join() {
             store = store.joining(&options.prefix);
@@ -165,7 +164,7 @@ impl Connect {
                 return Err(unknown.into());
             }
         }
-        let opening = Opening { is_leases_only, own_replicas, embedded: cluster };
+        let opening = Opening { is_leases_only, embedded: cluster };
         Box::pin(Coordination::with(env, &store, options, opening)).await
     }
 }

@@ -43,7 +43,8 @@ impl Error {
     /// Whether a retry may succeed without any other change: the broker did not answer, or has no quorum.
     pub fn is_retriable(&self) -> bool {
         match self {
-            Error::Unknown(_) | Error::Connect(ConnectError::Unreachable { .. }) => true,
+            Error::Unknown(unknown) => !unknown.cause.is_final(),
+            Error::Connect(ConnectError::Unreachable { .. }) => true,
             Error::Buckets(error) => error.is_retriable(),
             Error::BadArgument(_)
             | Error::Connect(_)

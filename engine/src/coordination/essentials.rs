@@ -97,7 +97,7 @@ impl<S: Store> Coordination<S> {
     /// Each process needs a [name](crate::Connect::node) of its own, as the random default is. A second one with the same name waits
     /// until the first has left, or has been dead for a TTL.
     ///
-    /// A group's name has up to 64 of `A-Z a-z 0-9 _ -`. Each group has three buckets of its own, and meets no other group or lock.
+    /// A group's name has up to 64 of `A-Z a-z 0-9 _ -`. A group meets no other group or lock.
     /// A shard's name is any text without an empty part before or after a `:`. A name that is given twice counts once.
     ///
     /// ```
@@ -110,7 +110,7 @@ impl<S: Store> Coordination<S> {
     /// Opens a spending limit that all processes share. Set its ceilings on the result, and await it for a [`Budget`](super::Budget).
     ///
     /// Days begin at midnight in `zone`, such as `Europe/Berlin` or `UTC`. The first process stores the zone, and another zone is
-    /// an error. The name has up to 64 of `A-Z a-z 0-9 _ -`. Each budget has a bucket of its own, so it cannot touch the spend of
+    /// an error. The name has up to 64 of `A-Z a-z 0-9 _ -`. A budget meets no other one, and cannot touch the spend of
     /// a Crewlet fleet. For many tenants, use one budget with [accounts](super::Budget::account).
     ///
     /// ```
@@ -125,7 +125,7 @@ impl<S: Store> Coordination<S> {
     /// # Errors
     /// An invalid name, or unknown.
     pub async fn holder(&self, name: &str) -> Result<Option<LeaseView>, Error> {
-        Ok(self.0.leases.get(&Resource::parse(name)?).await?)
+        Ok(self.0.leases.get(&self.0.leases.resource(name)?).await?)
     }
 
     /// The live leases of a class, for example `lock`, as the stream's leader knows them.

@@ -10,7 +10,7 @@ mod held;
 mod names;
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{join_all, pending};
@@ -105,6 +105,8 @@ struct KeeperShared<S: Store> {
     /// Wakes the task: a renewal is due earlier than planned.
     due_sooner: Notify,
     observer: Mutex<Option<mpsc::UnboundedSender<Burst>>>,
+    /// The keepers of this handle's groups of shards.
+    group_keepers: Mutex<Vec<Weak<KeeperShared<S>>>>,
 }
 
 /// The leases that the keeper renews.
@@ -116,8 +118,8 @@ struct RenewalTable {
     checks_at: Option<Instant>,
     /// The leases up to this id were abandoned, and are never released.
     abandoned_through: u64,
-    /// How many leases ended before their holder released them.
-    lost: ByClass,
+    /// How many leases ended before their holder released them. A group's keeper shares the count of its fleet.
+    lost: Arc<Mutex<ByClass>>,
     groups: Groups,
     names: Names,
 }
@@ -165,7 +167,7 @@ impl RenewalTable {
     }
 
     fn count_loss(&mut self, handle: &Handle) {
-        self.lost[class_index(handle.resource().class())] += 1;
+        self.lost.lock()[class_index(handle.resource().class())] += 1;
     }
 }
 
@@ -296,6 +298,7 @@ impl<S: Store> Keeper<S> {
             table: Mutex::default(),
             due_sooner: Notify::new(),
             observer: Mutex::new(observer),
+            group_keepers: Mutex::default(),
         };
         let shared = Arc::new(shared);
         let task = tasks::spawn(run(shared.clone()));
@@ -314,31 +317,38 @@ impl<S: Store> Keeper<S> {
         ReservedName::new(&self.shared, name)
     }
 
+    /// Includes the leases of a new group's keeper in [`Keeper::counts`].
+    pub(super) fn count_with(&self, group: &Keeper<S>) {
+        let lost = self.shared.table.lock().lost.clone();
+        group.shared.table.lock().lost = lost;
+        let mut keepers = self.shared.group_keepers.lock();
+        keepers.retain(|keeper| keeper.strong_count() > 0);
+        keepers.push(Arc::downgrade(&group.shared));
+    }
+
     pub(super) fn counts(&self) -> LeaseCounts {
-        let table = self.shared.table.lock();
+        let mut keepers = Vec::from_iter(self.shared.group_keepers.lock().iter().filter_map(Weak::upgrade));
+        keepers.push(self.shared.clone());
         let mut held = ByClass::default();
-        for KeptLease { handle, .. } in table.leases.values() {
-            let is_held = matches!(handle.state(&self.shared.env), LeaseState::Valid { .. });
-            held[class_index(handle.resource().class())] += u64::from(is_held);
+        for keeper in keepers {
+            for KeptLease { handle, .. } in keeper.table.lock().leases.values() {
+                let is_held = matches!(handle.state(&keeper.env), LeaseState::Valid { .. });
+                held[class_index(handle.resource().class())] += u64::from(is_held);
+            }
         }
-        LeaseCounts { held, lost: table.lost }
+        let lost = *self.shared.table.lock().lost.lock();
+        LeaseCounts { held, lost }
     }
 
     /// Renews this lease from now on.
     pub fn keep(&self, handle: Handle, ttl: Duration) -> Lease<S> {
-        self.keep_from(handle, ttl, None)
-    }
-
-    /// As [`Keeper::keep`]. The first renewal is at `first` at the latest.
-    pub(super) fn keep_from(&self, handle: Handle, ttl: Duration, first: Option<Instant>) -> Lease<S> {
         let (lost, is_lost) = watch::channel(false);
         let mut table = self.shared.table.lock();
         table.last_id += 1;
         let id = table.last_id;
         let is_seat = handle.resource().class() == "seat";
         let group = (self.shared.beats.has_groups && is_seat).then(|| table.groups.join());
-        let beat = self.shared.beats.next(id, group, &handle, ttl, handle.confirmed(), self.shared.env.now());
-        let due = first.map_or(beat, |first| first.min(beat));
+        let due = self.shared.beats.next(id, group, &handle, ttl, handle.confirmed(), self.shared.env.now());
         let entry = KeptLease {
             group,
             handle: handle.clone(),

@@ -2,6 +2,8 @@
 //!
 //! Uses [`crate::metrics`]. Tests: `engine/tests/engine/metrics.rs`.
 
+use coordproto::slot::BUDGETS;
+
 use super::Coordination;
 use crate::jetstream::{Jetstream, Traffic};
 use crate::metrics::table::is_family;
@@ -30,7 +32,10 @@ impl<S: Store> Coordination<Buckets<S>> {
         let mut operations: Vec<_> = of_leases.collect();
         let [mut lease, mut write, mut read, mut list] = <[Latency; 4]>::default();
         lease.absorb(times);
-        for (slot, bucket) in self.buckets() {
+        let opened = self.buckets().iter().map(|(slot, bucket)| (*slot, bucket));
+        // A handle without a node's records opens the budgets at their first use.
+        let opened_later = self.0.budgets.get().filter(|_| self.0.slots.is_none()).map(|bucket| (&BUDGETS, bucket));
+        for (slot, bucket) in opened.chain(opened_later) {
             let counters = &bucket.notes().counters;
             if is_family(slot) {
                 operations.push(counters.answers.snapshot(slot.name));

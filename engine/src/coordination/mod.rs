@@ -31,7 +31,7 @@ pub mod waiters;
 mod watch;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Unknown};
@@ -59,23 +59,19 @@ use crate::bursts::Bursts;
 use crate::clocks::{Clocks, DRIFT};
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
-use crate::lease::{Claim, ClaimMode, ClaimOptions, Family, Lease as Handle, Leases, Refusal};
+use crate::lease::{Claim, Family, Lease as Handle, Leases, Refusal};
 use crate::metrics::answers::Answer;
-use crate::priority::Priority;
+use crate::slots::Settings;
 use crate::slots::buckets::Buckets;
 use crate::store::nats::Nats;
 use crate::store::{Bucket, Store, sweep};
-
-/// How soon a seat is first renewed. That renewal copies the fencing token into its record. Until then readers need its
-/// counter.
-const SEAT_FIRST_RENEWAL_DELAY: Duration = Duration::from_secs(2);
 
 /// The answer to [`Coordination::acquire`].
 #[must_use = "a lease that is dropped is released"]
 pub enum Acquire<S: Store = Buckets<Nats>> {
     /// This process holds the lease.
     Held(Lease<S>),
-    /// Another owner holds the lease, or an older build is still running.
+    /// Another owner holds the lease.
     Refused(Refusal),
 }
 
@@ -108,9 +104,9 @@ struct CoordinationInner<S: Store> {
     /// The name of this node's presence.
     presence: Resource,
     owner: String,
-    prefix: String,
-    /// How many replicas the buckets of budgets and shards have.
-    own_replicas: u8,
+    /// Whether the node has the same name after a restart.
+    has_stable_name: bool,
+    settings: Settings,
     broadcast: Broadcast,
     bursts: Bursts,
     clocks: Clocks,
@@ -123,6 +119,8 @@ struct CoordinationInner<S: Store> {
     announced: Mutex<Option<Handle>>,
     /// `None` on a handle that has opened only the leases.
     slots: Option<Slots<S>>,
+    /// The bucket of the budgets, from the first use of one.
+    budgets: OnceLock<S::Bucket>,
     store: S,
     /// Stops when the last handle is dropped.
     embedded: Option<Cluster>,
@@ -165,7 +163,7 @@ impl<S: Store> Coordination<Buckets<S>> {
 
 /// # For a Crewlet node: upkeep on NATS
 impl Coordination {
-    /// Deletes the leases of the classes `seat`, `node` and `worker`, and keeps the fencing counters. Call it only
+    /// Deletes the leases of the classes `seat`, `node` and `worker`. Call it only
     /// before the first claim of the store's only node: another holder would not notice.
     ///
     /// # Errors
@@ -213,7 +211,7 @@ impl Coordination {
 
 /// # For a Crewlet node: seats, presence and the connection
 impl<S: Store> Coordination<S> {
-    /// Like [`Coordination::acquire`], with a placement hint or a status.
+    /// Like [`Coordination::acquire`], with a status.
     ///
     /// # Errors
     /// As [`Coordination::acquire`].
@@ -226,9 +224,9 @@ impl<S: Store> Coordination<S> {
     }
 
     fn terms_of(&self, request: Request) -> Result<LeaseRequest, BadArgument> {
-        let Request { name, ttl, preferred, status } = request;
-        let resource = Resource::parse(&name)?;
-        Ok(LeaseRequest { preferred, meta: status, ..LeaseRequest::new(resource, &*self.0.owner, ttl) })
+        let Request { name, ttl, status } = request;
+        let resource = self.0.leases.resource(&name)?;
+        Ok(LeaseRequest { meta: status, ..LeaseRequest::new(resource, &*self.0.owner, ttl) })
     }
 
     /// Claims a lease for a task of this process, and starts its renewals. A seat is claimed under `presence`, if
@@ -242,10 +240,9 @@ impl<S: Store> Coordination<S> {
             Ok(reserved) => reserved,
             Err(refusal) => return Ok(Acquire::Refused(refusal)),
         };
-        let options = ClaimOptions::with_own_meta(ClaimMode::Own);
         let claim = match presence {
-            Some(presence) => self.0.leases.claim_under_as(presence, terms, options).await,
-            None => self.0.leases.claim_as(terms, options).await,
+            Some(presence) => self.0.leases.claim_under(presence, terms).await,
+            None => self.0.leases.claim(terms).await,
         };
         Ok(match claim? {
             Claim::Held(handle) => Acquire::Held(self.keep(handle, terms.ttl, reserved)),
@@ -264,9 +261,7 @@ impl<S: Store> Coordination<S> {
 
     /// Renews a granted lease from now on.
     fn keep(&self, handle: Handle, ttl: Duration, reserved: ReservedName<S>) -> Lease<S> {
-        let is_seat = handle.resource().class() == "seat";
-        let first_renewal = is_seat.then(|| self.0.env.now() + self.0.bursts.align(SEAT_FIRST_RENEWAL_DELAY));
-        let mut lease = self.0.keeper.keep_from(handle, ttl, first_renewal);
+        let mut lease = self.0.keeper.keep(handle, ttl);
         lease.reserved = Some(reserved);
         lease
     }
@@ -308,27 +303,6 @@ impl<S: Store> Coordination<S> {
             Some(names) => Ok(names),
             None => self.names(class).await,
         }
-    }
-
-    /// The leases of a class, held or not, whose [`Request::preferred`] is this node.
-    ///
-    /// # Errors
-    /// An invalid class, or unknown.
-    pub async fn hinted(&self, class: &str) -> Result<Vec<String>, Error> {
-        let hints = self.0.leases.hints(&Class::parse(class)?).await?;
-        let own = hints.into_iter().filter(|(_, node)| *node == self.0.node);
-        Ok(own.map(|(resource, _)| resource.name().to_owned()).collect())
-    }
-
-    /// The [`Request::preferred`] node of each of these leases that has one, held or not. Any replica answers, so a
-    /// hint may be stale or missing.
-    ///
-    /// # Errors
-    /// An invalid name, or unknown.
-    pub async fn hints_of(&self, names: &[String]) -> Result<Vec<(String, String)>, Error> {
-        let resources: Vec<Resource> = names.iter().map(|name| Resource::parse(name)).collect::<Result<_, _>>()?;
-        let hints = Priority::Listing.run(self.0.leases.hints_of(&resources)).await?;
-        Ok(hints.into_iter().map(|(resource, node)| (resource.name().to_owned(), node)).collect())
     }
 
     /// Whether the brokers answer this connection, but have been slow for some seconds. A caller should then start less
@@ -423,15 +397,13 @@ pub struct Request {
     pub name: String,
     /// How long the lease lasts without a renewal.
     pub ttl: Duration,
-    /// The preferred node for the resource. The hint stays after the lease ends.
-    pub preferred: Option<String>,
     /// The holder's status, which listings show.
     pub status: Option<Value>,
 }
 
 impl Request {
-    /// A request for 30 s, without a hint or a status.
+    /// A request for 30 s, without a status.
     pub fn new(name: impl Into<String>) -> Request {
-        Request { name: name.into(), ttl: Duration::from_secs(30), preferred: None, status: None }
+        Request { name: name.into(), ttl: Duration::from_secs(30), status: None }
     }
 }

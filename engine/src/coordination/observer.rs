@@ -154,7 +154,7 @@ impl<S: Store> Election<S> {
 
     fn leader_in(&mut self, version: &Version) -> Result<Option<Leader>, Unknown> {
         self.revision = version.revision;
-        let record = version.value.as_deref().map(LeaseRecord::decode).transpose();
+        let record = LeaseRecord::of(version);
         let record = record.map_err(|cause| Unknown::settled("observe", self.resource.name(), cause))?;
         Ok(record.and_then(|record| Some(Leader::new(record.owner.as_ref()?, record.epoch?, record.meta.as_ref()))))
     }

@@ -1,6 +1,7 @@
 //! Shares named shards among the processes of a group, each as a lease with a fencing token.
 //!
-//! A group is a fleet of its own, below its own prefix, and a shard is a seat there. Uses the [`balancer`](super::balancer).
+//! A group is a fleet of its own below a prefix of the bucket `duties`, and a shard is a seat there.
+//! Uses the [`balancer`](super::balancer).
 //! Tests: `engine/tests/engine/shards.rs`, `loadgen shards`.
 
 mod member;
@@ -12,20 +13,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::BadArgument;
+use coordproto::api::ages::Ages;
 use coordproto::company::Placement;
-use coordproto::key::{Key, Resource};
+use coordproto::key::{Key, KeyPrefix, Resource};
+use coordproto::slot::{AGE_MIN, DUTY_TTL_MAX};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::shard::Shard;
 use super::balancer::Catalog;
 use super::{Coordination, Error};
+use crate::lease::GroupTerms;
 use crate::slots::buckets::Buckets;
 use crate::store::Store;
 use crate::store::nats::Nats;
 use crate::tasks;
 
-/// How long the record of a shard lasts while its process renews only once. It is at least four TTLs.
+/// How long the record of a shard lasts while its process renews only once. It is at least four TTLs, and at most three hours.
 const BOUND_TTL: Duration = Duration::from_secs(15 * 60);
 
 /// The settings with which a process joins a group. Await it to join. See [`Coordination::shards`].
@@ -41,7 +45,7 @@ pub struct JoinShards<S: Store = Buckets<Nats>> {
 
 impl<S: Store> JoinShards<S> {
     pub(super) fn new(coordination: Coordination<S>, group: &str, names: BTreeSet<String>) -> JoinShards<S> {
-        let ttl = coordination.lease_ttl();
+        let ttl = coordination.lease_ttl().min(DUTY_TTL_MAX);
         JoinShards { coordination, group: group.to_owned(), names, version: 0, ttl, renews_once: false }
     }
 
@@ -52,9 +56,9 @@ impl<S: Store> JoinShards<S> {
     }
 
     /// How long the shards of a dead process stay held. Default: the handle's [lease TTL](crate::Connect::lease_ttl), 45 s.
-    /// It is at least 100 ms.
+    /// It is between 100 ms and three hours.
     ///
-    /// The first process of a group sets it for all, and later ones log a difference. An outage of the brokers can end every
+    /// Each process has its own, so a deploy can change it. An outage of the brokers can end every
     /// lease if it lasts two thirds of the TTL, and their election takes up to 10 s.
     pub fn ttl(mut self, ttl: Duration) -> JoinShards<S> {
         self.ttl = ttl;
@@ -63,21 +67,27 @@ impl<S: Store> JoinShards<S> {
 
     /// Renews all shards of a process with one write. Otherwise each shard takes three writes in each TTL.
     ///
-    /// It applies to the whole group from then on. A crash still costs one TTL.
+    /// Each process chooses for itself. A crash still costs one TTL. With a TTL above 45 minutes, it changes nothing.
     pub fn renew_once_per_process(mut self) -> JoinShards<S> {
         self.renews_once = true;
         self
     }
 
-    async fn join(self) -> Result<Shards, Error> {
+    fn join(self) -> Result<Shards, Error> {
         let names = watch::Sender::new(Arc::new(ShardNames::checked(self.version, self.names)?));
-        let group = self.coordination.open_group(&self.group, self.ttl).await?;
-        if self.renews_once {
-            group.bind_seats(BOUND_TTL.max(4 * group.lease_ttl())).await?;
+        if !(AGE_MIN..=DUTY_TTL_MAX).contains(&self.ttl) {
+            let rule = format!("at least {AGE_MIN:?}, and at most 3 h");
+            return Err(BadArgument::new("ttl", format!("{:?}", self.ttl), rule).into());
         }
+        // A TTL is a whole number of milliseconds.
+        let ttl = self.ttl - Duration::from_nanos(u64::from(self.ttl.subsec_nanos() % 1_000_000));
+        let seat_ttl = BOUND_TTL.max(Ages::FACTOR_MIN * ttl).min(DUTY_TTL_MAX);
+        let ages = Ages::new(ttl, seat_ttl).filter(|_| self.renews_once);
+        let terms = GroupTerms { prefix: KeyPrefix::group(&self.group)?, ttl, ages };
+        let group = self.coordination.open_group(&self.group, terms)?;
         let (grant, granted) = mpsc::unbounded_channel();
         let (has_left, left) = oneshot::channel::<()>();
-        let member = member::run(group, names.subscribe(), grant);
+        let member = member::run(self.group, group, names.subscribe(), grant);
         // The member outlives a dropped handle until its shards are given back, and keeps an embedded broker alive until then.
         tasks::detach(async move {
             Box::pin(member).await;
@@ -92,7 +102,7 @@ impl<S: Store> IntoFuture for JoinShards<S> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.join())
+        Box::pin(async { self.join() })
     }
 }
 

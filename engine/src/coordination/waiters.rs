@@ -7,7 +7,7 @@
 //! So processes broadcast their places, and only the fleet's first waiter claims. The order is only a hint: the claim
 //! decides, so a lost message costs time or fairness, and never gives a lease two holders.
 //!
-//! Uses `queue` and `lease::successor`. Protocol: "Waiting in line" in `docs/internals/leases.md`.
+//! Uses `queue`. Protocol: "Waiting in line" in `docs/internals/leases.md`.
 //! Tests: `engine/tests/engine/waiters.rs`, `engine/node/src/http/services/leases/tests`.
 
 mod line;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::lease::LeaseRequest;
-use coordproto::waiters::{Notice, Tenure};
+use coordproto::waiters::Notice;
 use futures_util::FutureExt;
 
 use self::line::Cue;
@@ -29,14 +29,14 @@ pub use self::queued::Queued;
 use super::Coordination;
 use super::keeper::{Lease, ReservedName};
 use crate::env::{Env, Instant};
-use crate::lease::{Claim, ClaimMode, ClaimOptions, Handover, Lease as Handle, Leases, Release};
+use crate::lease::{Claim, ClaimMode, Handover, Lease as Handle, Leases, Refusal, Release};
 use crate::store::Store;
 
 /// The longest pause between two claims of the first waiter. No message announces an expiry, and any message may be
 /// lost.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a new waiter lets other nodes answer with their places. Only the first of the fleet should take a token.
+/// How long a new waiter lets other nodes answer with their places. Only the first of the fleet should claim.
 const NEW_WAITER_PAUSE: Duration = Duration::from_millis(5);
 
 /// How often a node's first waiter reads the lease while other nodes are ahead. The read reveals an outage, and shows a
@@ -194,12 +194,7 @@ impl<S: Store> WaitingRequest<'_, S> {
             // A request whose deadline has passed may not be first in line, so it must not consume the first waiter's
             // cue.
             let cue = if env.now() < self.until { waiter.cue(self.until.min(env.now() + pause)).await } else { None };
-            pause = match cue {
-                // If the claim after a release is refused, it has prepared nothing for the next handover. So claim
-                // again at once.
-                Some(Cue::Released) => Duration::ZERO,
-                _ => POLL_INTERVAL / 2 + env.jitter(POLL_INTERVAL / 2),
-            };
+            pause = POLL_INTERVAL / 2 + env.jitter(POLL_INTERVAL / 2);
             let answer = match cue {
                 Some(cue) => waiter.staying(Box::pin(self.claim(Some(FirstInLine { waiter: &waiter, cue })))).await,
                 None if env.now() >= self.until => self.claim(None).await,
@@ -235,42 +230,49 @@ impl<S: Store> WaitingRequest<'_, S> {
                 Ok(name) => reserved = Some(name),
                 Err(refusal) => {
                     if let Some(FirstInLine { waiter, .. }) = first {
-                        waiter.stay(waiter.take_prepared());
+                        waiter.stay();
                     }
                     return Ok(ClaimAnswer { claim: Claim::Refused(refusal), reserved });
                 }
             }
         }
-        let options = ClaimOptions::with_own_meta(self.mode);
         let claim = match first {
-            Some(FirstInLine { waiter, cue }) => self.claim_as_first(waiter, cue, options).await?,
-            None => Box::pin(self.leases().claim_as(self.terms, options.bumping_first())).await?,
+            Some(FirstInLine { waiter, cue }) => self.claim_as_first(waiter, cue).await?,
+            None => Box::pin(self.leases().claim_as(self.terms, self.mode)).await?,
         };
         let reserved = reserved.filter(|_| matches!(claim, Claim::Held(_)));
         Ok(ClaimAnswer { claim, reserved })
     }
 
-    /// The claim of the fleet's first waiter. After a refusal, it tells the holder's process what it has prepared for a
-    /// handover.
-    async fn claim_as_first(&self, waiter: &Waiter<'_>, cue: Cue, options: ClaimOptions) -> Result<Claim, Error> {
-        let name = self.terms.resource.name();
-        let mut prepared = waiter.take_prepared();
-        if let Cue::Offered(tenure) = &cue
-            && let Some(lease) = self.leases().take_over(self.terms, &mut prepared.successor, tenure, options).await?
-        {
-            self.queues().tell_now(name, Notice::Replaced(tenure.token));
-            return Ok(Claim::Held(lease));
-        }
+    /// The claim of the fleet's first waiter. It tells the holder what became of an offer.
+    async fn claim_as_first(&self, waiter: &Waiter<'_>, cue: Cue) -> Result<Claim, Error> {
+        let leases = self.leases();
+        let resource = &self.terms.resource;
         let claim = match cue {
-            Cue::Released => self.leases().claim_prepared(self.terms, &mut prepared.successor, options).await?,
-            _ => self.leases().claim_or_prepare(self.terms, &mut prepared.successor, options).await?,
+            Cue::Offered(offer) => {
+                let answer = leases.claim_offered(self.terms, self.mode, offer).await?;
+                // Another waiter may have replaced the tenure, and then answers itself.
+                let has_rival =
+                    matches!(answer.claim, Claim::Refused(Refusal::Held { epoch, .. }) if epoch != Some(offer.token));
+                if answer.has_replaced {
+                    self.queues().tell_now(resource.name(), Notice::Replaced(offer.token));
+                } else if !has_rival {
+                    self.queues().tell_now(resource.name(), Notice::Declined(offer.token));
+                }
+                answer.claim
+            }
+            Cue::Released(Some(release)) => {
+                leases.expect_release(resource, release);
+                leases.claim_as(self.terms, self.mode).await?
+            }
+            Cue::Released(None) | Cue::Due => {
+                leases.expect_record(resource);
+                leases.claim_as(self.terms, self.mode).await?
+            }
         };
         if matches!(claim, Claim::Refused(_)) {
-            let replaceable = prepared.successor.tenure();
-            waiter.stay(prepared);
-            if let Some(tenure) = replaceable {
-                self.queues().tell(name, &Notice::Prepared(tenure)).await;
-            }
+            waiter.stay();
+            leases.prepare_claim(self.terms);
         }
         Ok(claim)
     }
@@ -286,12 +288,9 @@ pub(super) async fn release<S: Store>(
     free_name: impl FnOnce(),
 ) -> Result<Release, Unknown> {
     let name = lease.resource().name();
-    let is_own_record = |prepared: &Tenure| {
-        prepared.owner == lease.owner() && prepared.token == lease.epoch() && prepared.revision == lease.revision()
-    };
     let mut handover = Handover::Unknown;
-    let release = match queues.offer(name, is_own_record) {
-        Some((_, offer)) => leases.hand_over(lease, offer.inspect(|answer| handover = *answer)).await?,
+    let release = match queues.offer(name, lease.last_version()) {
+        Some(offer) => leases.hand_over(lease, offer.inspect(|answer| handover = *answer)).await?,
         None => {
             if queues.listens_for(name) {
                 queues.tell(name, &Notice::Releasing(lease.epoch())).await;
@@ -301,7 +300,7 @@ pub(super) async fn release<S: Store>(
     };
     free_name();
     if handover != Handover::Stored {
-        queues.tell(name, &Notice::Released(lease.epoch())).await;
+        queues.tell(name, &Notice::Released(lease.epoch(), leases.known_release(lease.resource()))).await;
     }
     Ok(release)
 }

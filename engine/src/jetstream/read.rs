@@ -56,7 +56,30 @@ impl Jetstream {
         self.info_page(stream, filter.map(|filter| (filter, 0)), Duration::ZERO, by).await
     }
 
-    /// The same with a filter's page at an offset. The broker may need the time `work` for it.
+    /// The names of all streams of the account, from the leader of the cluster. Each page of 1,024 is a request.
+    pub(crate) async fn stream_names(&self, by: Instant) -> Result<Vec<String>, Unknown> {
+        const SUBJECT: &str = "$JS.API.STREAM.NAMES";
+        let mut names = Vec::new();
+        loop {
+            let call = Call {
+                kind: Kind::Info,
+                op: "request",
+                resource: SUBJECT,
+                subject: self.subject("request", SUBJECT, |into| into.extend_from_slice(SUBJECT.as_bytes()))?,
+                headers: None,
+                payload: format!(r#"{{"offset":{}}}"#, names.len()).into(),
+                by,
+            };
+            let page = self.exchange(call, |message| verdict::stream_names(status(message), &message.payload)).await?;
+            let is_last = page.names.is_empty() || names.len() + page.names.len() >= page.total;
+            names.extend(page.names);
+            if is_last {
+                return Ok(names);
+            }
+        }
+    }
+
+    /// As [`Jetstream::info`], with a filter's page at an offset. The broker may need the time `work` for it.
     pub(crate) async fn info_page(
         &self,
         stream: &str,

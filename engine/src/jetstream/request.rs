@@ -46,7 +46,7 @@ impl Call<'_> {
     pub(super) fn stream(&self) -> &str {
         match self.resource.strip_prefix("$KV.") {
             Some(record) => record.split_once('.').map_or(record, |(bucket, _)| bucket),
-            None if self.is_message() => "",
+            None if self.is_message() || self.resource.starts_with("$JS.") => "",
             None => bucket_of(self.resource),
         }
     }

@@ -19,7 +19,7 @@ use coordproto::record::lease::{LeaseRecord, Under};
 use coordproto::slot::broken_rule;
 
 use super::held::LastWrite;
-use super::{Claim, ClaimOptions, Lease, LeaseRequest, LeaseState, Leases, LeasesInner};
+use super::{Claim, Lease, LeaseRequest, LeaseState, Leases, LeasesInner};
 use crate::store::{Bucket, Store};
 
 /// The link from a seat to the presence under which it was claimed.
@@ -118,15 +118,6 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// As [`Leases::claim`], a resource that is no seat, or a lease that is no presence of the same owner.
     pub async fn claim_under(&self, presence: &Lease, terms: &LeaseRequest) -> Result<Claim, Error> {
-        self.claim_under_as(presence, terms, ClaimOptions::OWN).await
-    }
-
-    pub(crate) async fn claim_under_as(
-        &self,
-        presence: &Lease,
-        terms: &LeaseRequest,
-        options: ClaimOptions,
-    ) -> Result<Claim, Error> {
         if terms.resource.class() != "seat" {
             return Err(BadArgument::new("resource", terms.resource.name(), "only a seat can be bound").into());
         }
@@ -134,7 +125,7 @@ impl<S: Store> Leases<S> {
             let rule = "a lease of the class node, with the seat's owner";
             return Err(BadArgument::new("presence", presence.resource().name(), rule).into());
         }
-        let claim = self.claim_as(terms, options).await?;
+        let claim = self.claim(terms).await?;
         if let Claim::Held(seat) = &claim {
             let binding =
                 || PresenceBinding { presence: presence.clone(), terms: OnceLock::new(), is_counted: false.into() };
@@ -149,12 +140,11 @@ impl<B: Bucket> LeasesInner<B> {
     pub(super) fn bind(&self, seat: &Lease, next: &mut LastWrite) -> Result<(), Unknown> {
         let Some(binding) = seat.0.binding.get() else { return Ok(()) };
         let Some(terms) = self.settle_terms(binding) else { return Ok(()) };
-        let record = LeaseRecord::decode(&next.value).map_err(|cause| Unknown::settled("renew", "", cause))?;
-        let record =
-            LeaseRecord { ttl_ms: u64::try_from(terms.ages.seat_ttl.as_millis()).unwrap_or(u64::MAX), ..record };
+        let record = next.record().map_err(|cause| Unknown::settled("renew", "", cause))?;
+        let ttl_ms = u64::try_from(terms.ages.seat_ttl.as_millis()).unwrap_or(u64::MAX);
         let node = &binding.presence.resource().name()["node:".len()..];
-        let under = Under::new(node, binding.presence.epoch(), terms.since);
-        next.value = record.encode_under(&under, Some(next.counter_revision).filter(|revision| *revision > 0));
+        let under = Some(Box::new(Under::new(node, binding.presence.epoch(), terms.since)));
+        next.value = LeaseRecord { ttl_ms, under, ..record }.encode();
         next.ttl = terms.trusted_for();
         Ok(())
     }
@@ -166,7 +156,7 @@ impl<B: Bucket> LeasesInner<B> {
         if let Some(terms) = binding.terms.get() {
             return Some(*terms);
         }
-        let ages = self.leases.notes().ages()?;
+        let ages = self.binding_ages()?;
         let presence = &binding.presence;
         // Count the seat before checking the presence. A release ends the presence and then reads the count, so one of
         // the two sees the other.

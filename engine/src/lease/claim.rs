@@ -1,47 +1,34 @@
-//! Claims a lease: the public answers, the loop that repeats a round after a conflict, and the round itself.
+//! Claims a lease in one write: a compare-and-set over a version of its record that is absent, released, expired or offered.
 //!
-//! A round runs one of four protocols, which [`protocol`] chooses. Each reads, passes [`admission`] and then
-//! [`writes`], except that a handover has its own check in place of admission. A claim that fails or is dropped takes
-//! its writes back: see [`rollback`](super::rollback).
+//! The claim first tries what this process [expects](super::expected). After a conflict it reads the record, and
+//! [`admission`] judges it. The write's revision gives the fencing token, and [`base`](super::base) says whether that token
+//! may be granted. A claim that fails or is dropped takes its write back: see [`rollback`](super::rollback).
 //!
-//! | protocol | for | writes |
-//! | --- | --- | --- |
-//! | [`three_writes`] | any lease | win the record, bump the counter, commit the token |
-//! | [`two_writes`] | a seat | win, bump |
-//! | [`token_first`] | a client outside this process, or the first claim of `wait_for` | bump, commit |
-//! | [`handover`] | a waiter that took its token ahead | commit |
-//!
-//! Proofs: "How a claim works" in `docs/internals/leases.md`. Tests: `claim/tests.rs`,
-//! `tests/src/cases/lease_claim.rs`.
+//! Proofs: "How a claim works" in `docs/internals/leases.md`. Tests: `claim/tests.rs`, `tests/src/cases/lease_claim.rs`.
 
 mod admission;
-mod handover;
 mod many;
-mod protocol;
-mod three_writes;
-mod token_first;
-mod two_writes;
-mod writes;
 
 use std::io;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use coordproto::answer::{BadArgument, Error, Landing};
-use coordproto::lease::{LeaseRequest, ends_by_age};
+use coordproto::lease::{KnownVersion, LeaseRequest, PROTOCOL};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 use jiff::Timestamp;
 
-use self::admission::AwaitedWrite;
-use self::protocol::{ClaimFacts, ClaimProtocol, choose_protocol};
-use super::guess::SeatGuess;
+use self::admission::Admission;
+use super::base::TokenBase;
+use super::expected::Expected;
+use super::held::{LastWrite, SendTime};
 use super::operation::Family;
-use super::rollback::RollbackGuard;
-use super::version_gate::{OlderLease, ProtocolCheck};
+use super::rollback::{Predecessor, RollbackGuard};
 use super::{Lease, Leases, LeasesInner, ROUNDS, contended};
 use crate::priority::Priority;
 use crate::safe_default::OrSafeDefault;
-use crate::store::{Bucket, Store, check_size};
+use crate::store::{Bucket, Expect, Put, Store, Write, check_size};
 
 /// The definite answer to a claim.
 #[derive(Clone, Debug)]
@@ -49,11 +36,11 @@ use crate::store::{Bucket, Store, check_size};
 pub enum Claim {
     /// The caller holds the resource.
     Held(Lease),
-    /// The caller does not hold it. A claim that lost to a rival may have used up a fencing token.
+    /// The caller does not hold it.
     Refused(Refusal),
 }
 
-/// The lease, if the caller certainly holds it. An unknown claim counts as not held, and its writes are rolled back.
+/// The lease, if the caller certainly holds it. An unknown claim counts as not held, and its write is rolled back.
 impl OrSafeDefault for Result<Claim, Error> {
     type Output = Result<Option<Lease>, BadArgument>;
 
@@ -73,76 +60,14 @@ impl OrSafeDefault for Result<Claim, Error> {
 /// Why a claim was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
-    /// The resource is held, or a claim of it is under way. The holder can be the caller's own process.
-    /// If [`Refusal::OlderProtocol`] applies too, the claim returns this refusal.
+    /// The resource is held. The holder can be the caller's own process.
     #[error("held by {by}")]
     Held {
         /// The holder.
         by: String,
-        /// Its epoch; `None` while its claim is under way.
+        /// Its epoch. `None` if another task of this process holds or claims the lease.
         epoch: Option<u64>,
     },
-    /// A live lease was written by an older protocol, beside which this build claims no seat.
-    #[error("{} is held at the older lease protocol {}", older.resource, older.protocol)]
-    OlderProtocol {
-        /// That lease.
-        older: OlderLease,
-    },
-}
-
-impl<S: Store> Leases<S> {
-    /// Claims a resource.
-    ///
-    /// A repeated claim by the holder returns the same epoch with a new deadline. Dropping the future early rolls back
-    /// its writes. A [bound seat](Leases::claim_under) is refused to its holder too.
-    ///
-    /// # Errors
-    /// A request that breaks a rule, before anything is sent. Or unknown; the writes are then rolled back in the
-    /// background.
-    pub async fn claim(&self, terms: &LeaseRequest) -> Result<Claim, Error> {
-        self.claim_as(terms, ClaimOptions::OWN).await
-    }
-
-    /// Runs rounds until one has a definite answer, or [`ROUNDS`] of them have ended in a conflict.
-    pub(crate) fn claim_as(
-        &self,
-        terms: &LeaseRequest,
-        options: ClaimOptions,
-    ) -> impl Future<Output = Result<Claim, Error>> {
-        self.counted(Family::Claim, async move {
-            let inner = &self.inner;
-            let resource = &terms.resource;
-            let mut attempt = ClaimAttempt::new(inner, terms, options)?;
-            let mut conflicts = 0;
-            let deadline = inner.bucket(resource).deadline();
-            for round in 0.. {
-                // The pause lets a rival finish its writes. After a wrong guess there may be no rival, so it is
-                // skipped.
-                if round > 0 && attempt.guess.reads_record() {
-                    Box::pin(inner.back_off(round)).await;
-                }
-                match Priority::Claim.run(attempt.round()).await {
-                    Ok(RoundOutcome::Done(claim)) => {
-                        attempt.rollback.disarm();
-                        return Ok(claim);
-                    }
-                    Ok(RoundOutcome::Retry(known_version)) => attempt.known_version = known_version,
-                    Err(Error::Unknown(unknown)) => {
-                        return Err(unknown.during("claim", resource.name()).after(attempt.landing).into());
-                    }
-                    Err(bad_argument) => return Err(bad_argument),
-                }
-                if !attempt.expects_progress || inner.env.now() >= deadline {
-                    conflicts += 1;
-                }
-                if conflicts == ROUNDS {
-                    break;
-                }
-            }
-            Err(contended("claim", resource).after(attempt.landing).into())
-        })
-        .no_if(|claim| matches!(claim, Claim::Refused(_)))
-    }
 }
 
 /// For whom a lease is claimed.
@@ -154,75 +79,95 @@ pub(crate) enum ClaimMode {
     Delegated,
 }
 
-/// The settings of a claim that are not part of its request.
-#[derive(Clone, Copy)]
-pub(crate) struct ClaimOptions {
-    mode: ClaimMode,
-    /// Whether a claim without a `meta` takes over that of the last holder.
-    inherits_meta: bool,
-    /// Whether a lease with a deadline may be claimed [token first](token_first).
-    may_bump_first: bool,
-    /// A fencing token that was issued ahead, for a [`handover`].
-    early_token: Option<u64>,
+/// The answer to a claim that may replace an offered tenure.
+pub(crate) struct OfferAnswer {
+    pub(crate) claim: Claim,
+    /// Whether the claim's write has ended that tenure.
+    pub(crate) has_replaced: bool,
 }
 
-impl ClaimOptions {
-    pub(super) const OWN: ClaimOptions =
-        ClaimOptions { mode: ClaimMode::Own, inherits_meta: true, may_bump_first: false, early_token: None };
-
-    /// A claim whose record shows no `meta` of an earlier holder.
-    pub(crate) const fn with_own_meta(mode: ClaimMode) -> ClaimOptions {
-        let may_bump_first = matches!(mode, ClaimMode::Delegated);
-        ClaimOptions { mode, inherits_meta: false, may_bump_first, early_token: None }
+impl<S: Store> Leases<S> {
+    /// Claims a resource.
+    ///
+    /// A repeated claim by the holder returns the same epoch with a new deadline. Dropping the future early rolls back
+    /// its write. A [bound seat](Leases::claim_under) is refused to its holder too.
+    ///
+    /// # Errors
+    /// A request that breaks a rule, before anything is sent. Or unknown; the write is then rolled back in the
+    /// background.
+    pub async fn claim(&self, terms: &LeaseRequest) -> Result<Claim, Error> {
+        self.claim_as(terms, ClaimMode::Own).await
     }
 
-    /// For a claim that will probably be granted. It saves a write, and a refusal costs one more read.
-    pub(crate) fn bumping_first(self) -> ClaimOptions {
-        ClaimOptions { may_bump_first: true, ..self }
+    pub(crate) fn claim_as(&self, terms: &LeaseRequest, mode: ClaimMode) -> impl Future<Output = Result<Claim, Error>> {
+        self.counted(Family::Claim, async move { ClaimAttempt::new(&self.inner, terms, mode)?.run().await })
+            .no_if(|claim| matches!(claim, Claim::Refused(_)))
     }
 
-    pub(super) fn with_early_token(self, early_token: Option<u64>) -> ClaimOptions {
-        ClaimOptions { early_token, ..self }
+    /// A claim that also replaces the live version `offer`, so call it only after its holder has stopped. After an error,
+    /// the rollback releases that tenure.
+    pub(crate) async fn claim_offered(
+        &self,
+        terms: &LeaseRequest,
+        mode: ClaimMode,
+        offer: KnownVersion,
+    ) -> Result<OfferAnswer, Error> {
+        self.counted(Family::Claim, async move {
+            let mut attempt = ClaimAttempt::new(&self.inner, terms, mode)?;
+            attempt.offer = Some(offer);
+            let claim = attempt.run().await?;
+            Ok(OfferAnswer { claim, has_replaced: attempt.has_replaced_offer })
+        })
+        .no_if(|answer| matches!(answer.claim, Claim::Refused(_)))
+        .await
     }
+
+    /// Keeps the next claim of a waiter at one round trip, by checking the base ahead of it.
+    pub(crate) fn prepare_claim(&self, terms: &LeaseRequest) {
+        self.inner.base(&terms.resource).refresh_check();
+    }
+}
+
+/// What a round of a claim knows about the record when it begins.
+enum RoundStart {
+    Expecting(Expected),
+    /// The last round's conflict has returned this version.
+    Found(Option<Version>),
+}
+
+impl RoundStart {
+    const READING: RoundStart = RoundStart::Expecting(Expected::SomeRecord);
 }
 
 /// How a round of a claim ended.
-pub(super) enum RoundOutcome {
+enum RoundOutcome {
     Done(Claim),
-    /// The round met a conflict or an unfinished claim. It carries the record's current version, if it has learned
-    /// that.
-    Retry(Option<Version>),
+    Retry(RoundStart),
 }
 
 /// The state of one claim, across all of its rounds.
 pub(super) struct ClaimAttempt<'a, B: Bucket> {
     inner: &'a Arc<LeasesInner<B>>,
+    base: &'a Arc<TokenBase<B>>,
     terms: &'a LeaseRequest,
-    options: ClaimOptions,
-    is_seat: bool,
-    /// Holds this claim's record, and takes its writes back unless the claim ends with a definite answer.
-    pub(super) rollback: RollbackGuard<'a, B>,
-    /// The answer of the protocol gate. Only a seat asks it, in its first round.
-    protocol_check: Option<ProtocolCheck>,
-    /// What this round assumed instead of reading it. Only a seat's first round guesses.
-    guess: SeatGuess,
-    /// The version that the last round's conflict returned. It saves the next round its read.
-    known_version: Option<Version>,
-    awaited_write: Option<AwaitedWrite>,
-    /// Whether this round found a live record of the same owner, or waits for an unfinished claim. Either this claim or
-    /// the other then makes progress, so the round counts against [`ROUNDS`] only after the deadline.
+    mode: ClaimMode,
+    /// Holds this claim's record, and takes its write back unless the claim ends with a definite answer.
+    rollback: RollbackGuard<'a, B>,
+    /// A live version that its holder has given up.
+    offer: Option<KnownVersion>,
+    has_replaced_offer: bool,
+    /// The base from before this claim last learnt a revision.
+    learnt_under: u64,
+    /// Whether this round found a live record of the same owner. Either this claim or another of that owner then makes
+    /// progress, so the round counts against [`ROUNDS`] only after the deadline.
     expects_progress: bool,
-    /// `InFlight` after a write whose reply took a whole TTL: the record was stored, but the claim granted no lease.
+    /// `InFlight` once a write was stored that granted no lease.
     landing: Landing,
 }
 
 impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     /// Checks the terms and the record's size, before anything is sent.
-    pub(super) fn new(
-        inner: &'a Arc<LeasesInner<B>>,
-        terms: &'a LeaseRequest,
-        options: ClaimOptions,
-    ) -> Result<Self, Error> {
+    pub(super) fn new(inner: &'a Arc<LeasesInner<B>>, terms: &'a LeaseRequest, mode: ClaimMode) -> Result<Self, Error> {
         terms.check(inner.lease_ttl)?;
         let resource = &terms.resource;
         let record = inner.largest_record(terms);
@@ -230,65 +175,181 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         Ok(ClaimAttempt {
             rollback: RollbackGuard::new(inner, terms, record),
             inner,
+            base: inner.base(resource),
             terms,
-            options,
-            is_seat: resource.class() == "seat",
-            protocol_check: None,
-            guess: SeatGuess::HasRecord,
-            known_version: None,
-            awaited_write: None,
+            mode,
+            offer: None,
+            has_replaced_offer: false,
+            learnt_under: 0,
             expects_progress: false,
             landing: Landing::Settled,
         })
     }
 
-    /// One try to claim the lease, by the cheapest protocol that applies.
+    /// Runs rounds until one has a definite answer, or [`ROUNDS`] of them have ended in a conflict.
+    async fn run(&mut self) -> Result<Claim, Error> {
+        let inner = self.inner;
+        let resource = &self.terms.resource;
+        let deadline = inner.bucket(resource).deadline();
+        let mut start = RoundStart::Expecting(self.first_expectation());
+        let mut conflicts = 0;
+        for round in 0.. {
+            // The first conflict usually shows only a wrong expectation. Later ones have a rival.
+            if round > 1 {
+                Box::pin(inner.back_off(round)).await;
+            }
+            match Priority::Claim.run(self.round(start)).await {
+                Ok(RoundOutcome::Done(claim)) => {
+                    self.rollback.disarm();
+                    return Ok(claim);
+                }
+                Ok(RoundOutcome::Retry(next)) => start = next,
+                Err(Error::Unknown(unknown)) => {
+                    return Err(unknown.during("claim", resource.name()).after(self.landing).into());
+                }
+                Err(bad_argument) => return Err(bad_argument),
+            }
+            if !std::mem::take(&mut self.expects_progress) || inner.env.now() >= deadline {
+                conflicts += 1;
+            }
+            if conflicts == ROUNDS {
+                break;
+            }
+        }
+        Err(contended("claim", resource).after(self.landing).into())
+    }
+
+    fn first_expectation(&self) -> Expected {
+        let resource = &self.terms.resource;
+        let expected = self.inner.take_expected(resource);
+        if self.is_seat() && self.inner.may_expire_early() {
+            // After the leader's clock has jumped, only a release proves that a seat is free.
+            return Expected::SomeRecord;
+        }
+        self.offer.map_or(expected, Expected::Free)
+    }
+
+    fn is_seat(&self) -> bool {
+        self.terms.resource.class() == "seat"
+    }
+
+    /// One try to claim the lease.
     ///
     /// Thousands of seats are claimed at once, and each claim's future is as large as its largest step. So every step
-    /// is boxed that a seat's usual claim does not take.
-    async fn round(&mut self) -> Result<RoundOutcome, Error> {
-        loop {
-            let protocol = choose_protocol(ClaimFacts {
-                early_token: self.options.early_token.take(),
-                may_bump_first: self.options.may_bump_first && !ends_by_age(self.terms.resource.class()),
-                has_hint: self.terms.preferred.is_some(),
-                is_seat: self.is_seat,
-                protocol_check: self.protocol_check.as_ref(),
-            });
-            return match protocol {
-                ClaimProtocol::Handover { token } => match Box::pin(self.claim_by_handover(token)).await? {
-                    Some(outcome) => Ok(outcome),
-                    // The token is of no use, and nothing was written. Choose again without it.
-                    None => continue,
-                },
-                ClaimProtocol::TokenFirst => Box::pin(self.claim_token_first()).await,
-                ClaimProtocol::TwoWrites => self.claim_in_two_writes().await,
-                ClaimProtocol::ThreeWrites => Box::pin(self.claim_in_three_writes()).await,
-            };
+    /// is boxed that the usual claim does not take.
+    async fn round(&mut self, start: RoundStart) -> Result<RoundOutcome, Error> {
+        let is_blind = matches!(start, RoundStart::Expecting(Expected::NoRecord | Expected::Free(_)));
+        let predecessor = match start {
+            RoundStart::Expecting(Expected::NoRecord) => Predecessor::ABSENT,
+            RoundStart::Expecting(Expected::Free(version)) if self.base.vouches_for(version).await? => {
+                self.learnt_under = version.base;
+                Predecessor { revision: version.revision, epoch: Some(version.token) }
+            }
+            start => match Box::pin(self.admit(start)).await? {
+                Admission::Replaces(predecessor) => predecessor,
+                Admission::EndsRound(outcome) => return Ok(outcome),
+            },
+        };
+        let outcome = self.replace(predecessor).await?;
+        if is_blind && matches!(outcome, RoundOutcome::Retry(RoundStart::Found(Some(_)))) {
+            self.inner.expectations.note_unexpected_record();
         }
+        Ok(outcome)
+    }
+
+    /// Writes this claim's record over `predecessor`, and grants the lease if the base still holds.
+    async fn replace(&mut self, predecessor: Predecessor) -> Result<RoundOutcome, Error> {
+        let env = &self.inner.env;
+        let base = match predecessor {
+            Predecessor::ABSENT => self.base.current().await?,
+            Predecessor { revision, epoch } => self.base.above(revision, epoch).await?,
+        };
+        if std::mem::replace(&mut self.learnt_under, base) != base && predecessor != Predecessor::ABSENT {
+            // The bucket may have lost that version, and given its revision to a live lease.
+            return Ok(RoundOutcome::Retry(RoundStart::READING));
+        }
+        self.base.refresh_check();
+
+        let sent = SendTime::now(env);
+        let record = self.rollback.begin_write(predecessor);
+        record.epoch = None;
+        record.base = Some(base);
+        record.acquired_at = Some(sent.wall);
+        let value = record.encode();
+        let revision = match self.put_record(value, predecessor.revision).await? {
+            Put::Stored(revision) => revision,
+            Put::Conflict(found) => {
+                self.rollback.note_conflict();
+                return Ok(RoundOutcome::Retry(RoundStart::Found(found)));
+            }
+        };
+        let restarts = self.restarts();
+        let token = base.saturating_add(revision);
+        self.rollback.note_stored(revision, token);
+        self.landing = Landing::InFlight;
+        self.has_replaced_offer |= self.is_offered(predecessor);
+
+        // After a whole TTL the lease may have expired already.
+        if !self.base.confirms(base, revision).await? || env.now() >= sent.at + self.terms.ttl {
+            return Ok(RoundOutcome::Retry(RoundStart::READING));
+        }
+        let record = &mut self.rollback.record;
+        record.epoch = Some(token);
+        record.base = None;
+        let value = record.encode();
+        Ok(self.grant(token, LastWrite { ttl: self.terms.ttl, restarts, revision, value, sent, next_sent: None, base }))
+    }
+
+    fn is_offered(&self, Predecessor { revision, epoch }: Predecessor) -> bool {
+        self.offer.is_some_and(|offer| offer.revision == revision && Some(offer.token) == epoch)
+    }
+
+    /// How often the store has gone back to an older copy.
+    fn restarts(&self) -> u64 {
+        self.inner.bucket(&self.terms.resource).notes().restarts()
+    }
+
+    /// One compare-and-set of the record.
+    ///
+    /// A deposed leader can refuse a write that the new leader stores. So a conflict that shows these very bytes counts
+    /// as stored: the claim id in them rules out another writer, and another round.
+    async fn put_record(&self, value: Bytes, expected_revision: u64) -> Result<Put, Error> {
+        let bucket = self.inner.bucket(&self.terms.resource);
+        let key = self.terms.resource.key();
+        Ok(match bucket.put(key, Write::Value(value.clone()), Expect::At(expected_revision)).await? {
+            Put::Conflict(Some(version)) if version.value.as_ref() == Some(&value) => Put::Stored(version.revision),
+            put => put,
+        })
+    }
+
+    /// Ends the claim with a held lease.
+    fn grant(&self, epoch: u64, write: LastWrite) -> RoundOutcome {
+        let LeaseRequest { resource, owner, .. } = self.terms;
+        let lease = match self.mode {
+            ClaimMode::Own => self.inner.tenures.hold(resource, owner, epoch, write),
+            ClaimMode::Delegated => Lease::new(resource, owner, epoch, write),
+        };
+        RoundOutcome::Done(Claim::Held(lease))
     }
 }
 
 impl<B: Bucket> LeasesInner<B> {
     /// A new claim's record, with the longest values in the fields that are not known yet. Its size bounds that of the
-    /// commit.
+    /// claim's write.
     fn largest_record(&self, terms: &LeaseRequest) -> LeaseRecord {
         LeaseRecord {
             resource: terms.resource.name().to_owned(),
             owner: Some(terms.owner.to_string()),
             epoch: Some(u64::MAX),
+            base: None,
             claim: Some(format!("{:016x}", self.env.random())),
-            ttl_ms: ttl_ms(terms),
-            protocol: self.gate.protocol,
-            preferred: terms.preferred.clone(),
+            ttl_ms: u64::try_from(terms.ttl.as_millis()).unwrap_or(u64::MAX),
+            protocol: PROTOCOL,
             meta: terms.meta.clone(),
             acquired_at: Some(Timestamp::MAX),
+            under: None,
         }
     }
-}
-
-fn ttl_ms(terms: &LeaseRequest) -> u64 {
-    u64::try_from(terms.ttl.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The length of an encoded record, without allocating it. Every claim checks it, and hardly any is too large.

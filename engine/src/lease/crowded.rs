@@ -50,7 +50,7 @@ impl<B: Bucket> LeasesInner<B> {
             return Ok(None);
         }
         let clock = self.clock_of(DUTY_CLASS).await?;
-        let has_ended = |_: &Key, version: &Version| match version.value.as_deref().map(LeaseRecord::decode) {
+        let has_ended = |_: &Key, version: &Version| match LeaseRecord::of(version).transpose() {
             Some(Ok(record)) if record.owner.is_some() => {
                 self.has_deadline(&record, Expiry::ByDeadline)
                     && self.deadlines_of(DUTY_CLASS).has_ended((version.revision, version.written), record.ttl(), clock)

@@ -8,7 +8,7 @@ use std::time::Duration;
 use coordproto::answer::Unknown;
 use coordproto::clock::MARGIN;
 use coordproto::lease::ends_by_age;
-use coordproto::listing::Origin;
+use coordproto::listing::{Origin, StreamState};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
@@ -35,14 +35,36 @@ struct State {
     last: Option<(Reading, Timestamp)>,
     /// Rising sequences, each with an instant at which the bucket had reached it.
     marks: Vec<(u64, Instant)>,
+    /// The leader's time at the last reading or mark.
+    clock_of_marks: Timestamp,
+    /// How often the store had gone back to an older copy.
+    restarts: u64,
+    reconnect: Option<Reconnect>,
+}
+
+/// The last loss of the connection. The store may have gone back unnoticed meanwhile, and reused the marks' sequences.
+#[derive(Clone, Copy)]
+struct Reconnect {
+    /// The leader's last known time before it. The earlier marks count only for records up to this time.
+    clock_before: Timestamp,
+    /// The first reading after it.
+    at: Instant,
 }
 
 impl Deadlines {
-    fn read(&self, origin: Origin, last_seq: u64, reading: Reading, wall: Timestamp) {
+    fn read(&self, origin: Origin, restarts: u64, last_seq: u64, reading: Reading, wall: Timestamp) {
         let state = &mut *self.0.lock();
         if !origin.has_stream_of(&state.origin) {
-            state.marks.clear();
+            let is_behind = state.marks.last().is_some_and(|(known, _)| last_seq < *known);
+            if is_behind || restarts != state.restarts || origin.created() != state.origin.created() {
+                state.marks.clear();
+                state.reconnect = None;
+            } else {
+                // The death of a leader also ends the connections to it. Without the marks, that would double a TTL.
+                state.note_reconnect(reading.received);
+            }
         }
+        state.restarts = restarts;
         match state.marks.last() {
             Some((known, _)) if last_seq < *known => return,
             Some((known, _)) if last_seq == *known => {}
@@ -58,6 +80,7 @@ impl Deadlines {
         // A new process has seen no step, so in a cluster its own clock must agree.
         let own = origin.leader_since().map(|_| wall.checked_add(MARGIN).unwrap_or(Timestamp::MAX));
         state.origin = origin;
+        state.clock_of_marks = reading.clock;
         state.last = Some((reading, own.map_or(reading.clock, |own| own.min(reading.clock))));
     }
 
@@ -66,11 +89,15 @@ impl Deadlines {
         self.0.lock().steady_since = Some(clock);
     }
 
-    /// Notes a sequence that the bucket has reached by now.
-    pub(super) fn reached(&self, last_seq: u64, now: Instant) {
+    /// Notes a sequence that the bucket had reached at the leader's time `clock`, which is before `now`.
+    /// `resets` counts the losses of the connection and of the store, as an [`Origin`] does.
+    pub(super) fn reached(&self, last_seq: u64, clock: Timestamp, resets: u64, now: Instant) {
         let state = &mut *self.0.lock();
         if state.marks.last().is_some_and(|(known, _)| *known < last_seq) {
             state.mark(last_seq, now);
+            if state.origin.resets() == resets {
+                state.clock_of_marks = clock;
+            }
         }
     }
 
@@ -79,11 +106,15 @@ impl Deadlines {
         let state = self.0.lock();
         let mark = state.marks.get(state.marks.partition_point(|(seq, _)| *seq < revision));
         let (Some((_, stored_by)), Some((last, proved))) = (mark, state.last) else { return false };
+        let stored_by = match state.reconnect {
+            Some(reconnect) if written > reconnect.clock_before => reconnect.at.max(*stored_by),
+            Some(_) | None => *stored_by,
+        };
         let between =
             |from: Timestamp, to: Timestamp| Duration::try_from(from.duration_until(to)).unwrap_or(Duration::ZERO);
         let began = state.steady_since.map_or(written, |since| since.max(written));
         between(began, clock.min(proved)) >= ttl
-            || last.asked.since(*stored_by) >= ttl + ttl / DRIFT + between(clock, last.clock)
+            || last.asked.since(stored_by) >= ttl + ttl / DRIFT + between(clock, last.clock)
     }
 
     /// The milliseconds that a record has certainly lived: the longest TTL with which it would have ended.
@@ -96,6 +127,15 @@ impl Deadlines {
 }
 
 impl State {
+    fn note_reconnect(&mut self, at: Instant) {
+        // Only the last reconnect is remembered, so the marks from before an earlier one count from its end.
+        if let Some(earlier) = self.reconnect {
+            self.marks.iter_mut().for_each(|(_, marked)| *marked = earlier.at.max(*marked));
+        }
+        let clock_before = self.clock_of_marks;
+        self.reconnect = Some(Reconnect { clock_before, at });
+    }
+
     fn mark(&mut self, seq: u64, now: Instant) {
         if self.marks.len() >= MARKS_MAX {
             self.marks.dedup_by(|(_, at), (_, before)| at.since(*before) < (now.since(*at) + MARGIN) / 16);
@@ -111,22 +151,33 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// Reads the clock of the leader of a class's bucket, in one request.
     pub(super) async fn clock_of(&self, class: &str) -> Result<Timestamp, Unknown> {
+        if let Some(clock) = self.clock_by_head(class).await? {
+            return Ok(clock);
+        }
         let bucket = self.bucket_of(class);
         let asked = self.env.now();
-        let by = bucket.deadline();
-        let (stream, origin) = match bucket.head(by).await? {
-            Some(head) => (head.stream, head.origin),
-            None => {
-                let stream = bucket.standing(by).await?;
-                (stream, Origin::new(Timestamp::UNIX_EPOCH, None, bucket.notes().restarts()))
-            }
-        };
-        self.deadlines_of(class).read(
-            origin,
-            stream.last_seq,
-            Reading::new(stream.clock, asked, &self.env),
-            self.env.wall(),
-        );
-        Ok(stream.clock)
+        let stream = bucket.standing(bucket.deadline()).await?;
+        let origin = Origin::new(Timestamp::UNIX_EPOCH, None, self.resets());
+        Ok(self.note_reading(class, origin, stream, asked))
+    }
+
+    /// The same from the bucket's head. `None`, without a request, if it has none.
+    pub(super) async fn clock_by_head(&self, class: &str) -> Result<Option<Timestamp>, Unknown> {
+        let bucket = self.bucket_of(class);
+        let asked = self.env.now();
+        let head = bucket.head(bucket.deadline()).await?;
+        Ok(head.map(|head| self.note_reading(class, head.origin, head.stream, asked)))
+    }
+
+    /// How often the connection was lost, or the store went back to an older copy.
+    pub(super) fn resets(&self) -> u64 {
+        self.base_of_duties.connection_losses() + self.duties.notes().restarts()
+    }
+
+    fn note_reading(&self, class: &str, origin: Origin, stream: StreamState, asked: Instant) -> Timestamp {
+        let restarts = self.bucket_of(class).notes().restarts();
+        let reading = Reading::new(stream.clock, asked, &self.env);
+        self.deadlines_of(class).read(origin, restarts, stream.last_seq, reading, self.env.wall());
+        stream.clock
     }
 }

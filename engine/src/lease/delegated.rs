@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::key::{Class, Filter, Resource};
-use coordproto::lease::{Expiry, LeaseRequest, ends_by_age};
+use coordproto::lease::{Expiry, KnownVersion, LeaseRequest, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 
+use super::expected::Expected;
 use super::held::{SendTime, lasts};
 use super::operation::Family;
 use super::{Claim, Lease, LeaseView, Leases, LeasesInner, ROUNDS, Refusal, contended};
@@ -34,6 +35,10 @@ pub struct Grant {
     pub sent: Instant,
     /// For how long after `sent` the holder may work, unless the write was a release.
     pub lasts: Duration,
+    /// The tenure's TTL.
+    pub(crate) ttl: Duration,
+    /// The write, for an offer to the first waiter.
+    pub(crate) version: KnownVersion,
 }
 
 impl Grant {
@@ -43,6 +48,8 @@ impl Grant {
             epoch: lease.epoch(),
             sent: lease.confirmed(),
             lasts: lasts(terms.ttl),
+            ttl: terms.ttl,
+            version: lease.last_version(),
         }
     }
 }
@@ -53,7 +60,7 @@ impl Grant {
 pub struct Occupant {
     /// The holder. `None` if the resource is free.
     pub owner: Option<String>,
-    /// Its fencing token. `None` also while its claim is under way.
+    /// Its fencing token.
     pub epoch: Option<u64>,
 }
 
@@ -63,7 +70,6 @@ impl Claim {
         match self {
             Claim::Held(lease) => Ok(Grant::of(&lease, terms)),
             Claim::Refused(Refusal::Held { by, epoch }) => Err(Occupant { owner: Some(by), epoch }),
-            Claim::Refused(Refusal::OlderProtocol { .. }) => unreachable!("the gate refuses only seats"),
         }
     }
 }
@@ -90,9 +96,9 @@ impl<S: Store> Delegated<'_, S> {
     /// Unknown.
     pub(crate) async fn names_owner(&self, terms: &LeaseRequest) -> Result<bool, Unknown> {
         let found = self.0.inner.duties.get(terms.resource.key()).await?;
-        let Some(value) = found.and_then(|version| version.value) else { return Ok(false) };
-        let record =
-            LeaseRecord::decode(&value).map_err(|cause| Unknown::settled("read", terms.resource.name(), cause))?;
+        let Some(Version { revision, value: Some(value), .. }) = found else { return Ok(false) };
+        let record = LeaseRecord::decode(&value, revision)
+            .map_err(|cause| Unknown::settled("read", terms.resource.name(), cause))?;
         Ok(record.owner.as_deref() == Some(&*terms.owner))
     }
 
@@ -170,11 +176,12 @@ impl<B: Bucket> LeasesInner<B> {
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Result<Grant, Occupant>, Error> {
         check(resource)?;
+        let base = self.base(resource).last_known();
         let mut found = self.duties.get(resource.key()).await?;
         let mut is_current = false;
         for round in 0..ROUNDS {
-            let record = found.as_ref().and_then(|version| version.value.as_deref()).map(LeaseRecord::decode);
-            let record = record.transpose().map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
+            let record = found.as_ref().map(LeaseRecord::of).transpose();
+            let record = record.map_err(|cause| Unknown::settled("read", resource.name(), cause))?.flatten();
             // Tokens only grow, so a record that has reached this one is not from before the tenure.
             is_current |= record.as_ref().is_some_and(|record| record.epoch >= Some(epoch));
             let own = record.filter(|record| record.epoch == Some(epoch)).and_then(|record| {
@@ -191,7 +198,9 @@ impl<B: Bucket> LeasesInner<B> {
                 continue;
             };
             let is_live = self.may_be_live(resource.class(), &record, revision, written).await?;
-            let mut lasts = lasts(record.ttl());
+            let ttl = record.ttl();
+            let mut lasts = lasts(ttl);
+            let version_at = |revision| KnownVersion { revision, token: epoch, base };
             let next = if is_live && act == Act::Renew {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
@@ -201,7 +210,14 @@ impl<B: Bucket> LeasesInner<B> {
                 let barred = record.barred(self.deadlines_of(resource.class()).age_ms((revision, written), clock));
                 lasts = barred.ttl();
                 if was_barred {
-                    return Ok(Ok(Grant { owner, epoch, sent: self.env.now(), lasts }));
+                    return Ok(Ok(Grant {
+                        owner,
+                        epoch,
+                        sent: self.env.now(),
+                        lasts,
+                        ttl,
+                        version: version_at(revision),
+                    }));
                 }
                 barred
             } else {
@@ -210,21 +226,32 @@ impl<B: Bucket> LeasesInner<B> {
             };
             let value = next.encode();
             let sent = self.env.now();
-            match self.duties.put(resource.key(), Write::Value(value.clone()), Expect::At(revision)).await? {
-                Put::Conflict(other) if other.as_ref().and_then(|other| other.value.as_ref()) != Some(&value) => {
-                    is_current = other.is_some();
-                    found = other;
-                }
-                _ if is_live => return Ok(Ok(Grant { owner, epoch, sent, lasts })),
-                _ => return Ok(Err(Occupant::default())),
+            let stored =
+                match self.duties.put(resource.key(), Write::Value(value.clone()), Expect::At(revision)).await? {
+                    Put::Stored(stored) => stored,
+                    Put::Conflict(Some(other)) if other.value.as_ref() == Some(&value) => other.revision,
+                    Put::Conflict(other) => {
+                        is_current = other.is_some();
+                        found = other;
+                        self.back_off(round).await;
+                        continue;
+                    }
+                };
+            let version = version_at(stored);
+            if next.owner.is_none() {
+                self.expect(resource, Expected::Free(version));
             }
-            self.back_off(round).await;
+            return Ok(if is_live {
+                Ok(Grant { owner, epoch, sent, lasts, ttl, version })
+            } else {
+                Err(Occupant::default())
+            });
         }
         Err(contended("write", resource).into())
     }
 
     /// Whether a record may still be live. It asks only if the last reading of the broker's clock leaves a doubt.
-    async fn may_be_live(
+    pub(super) async fn may_be_live(
         &self,
         class: &str,
         record: &LeaseRecord,

@@ -14,13 +14,13 @@ use crate::store::listing::LIST_WITHIN;
 use crate::store::{ReadConsistency, Store};
 
 impl<S: Store> Leases<S> {
-    /// Releases the records of a class that `owner` has written, claims under way included. Returns their number.
+    /// Releases the records of a class that `owner` has written. Returns their number.
     pub(crate) async fn release_ended(&self, class: &Class, owner: &str) -> Result<usize, Error> {
         let inner = &self.inner;
         let listed = inner.list(class, &ReadConsistency::Leader, inner.env.now() + LIST_WITHIN).await?;
         let own = listed.into_iter().filter_map(|ListedRecord { resource, found, .. }| {
             let record = found.record.filter(|record| record.owner.as_deref() == Some(owner))?;
-            Some(Leftover::Claim(resource, RollbackTarget::of(record, found.revision)))
+            Some(Leftover::Claim(resource, Box::new(RollbackTarget::of(record, found.revision))))
         });
         let own = Vec::from_iter(own);
         let count = own.len();

@@ -13,7 +13,10 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use coordproto::answer::Cause;
 use coordproto::key::Resource;
+use coordproto::lease::KnownVersion;
+use coordproto::record::lease::LeaseRecord;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
@@ -24,7 +27,7 @@ use crate::env::{Env, Instant};
 /// difference between the members' clocks.
 const EXPIRY_MARGIN_MAX: Duration = Duration::from_millis(500);
 
-/// How many resources a process remembers epochs for. At the limit it forgets resources that it does not hold.
+/// How many resources a process remembers its last tenure of. At the limit it forgets those that it does not hold.
 const REMEMBERED_RESOURCES_MAX: usize = 50_000;
 
 /// A lease that this process holds. Clones share its state.
@@ -60,9 +63,8 @@ pub(super) struct LastWrite {
     pub(super) sent: SendTime,
     /// When the first write over this revision was sent, while no such write is known to be stored.
     pub(super) next_sent: Option<SendTime>,
-    /// The revision of the fencing counter, or 0 if it is unknown. A release names it, which saves the next claim a
-    /// read.
-    pub(super) counter_revision: u64,
+    /// The base under which the tenure began.
+    pub(super) base: u64,
 }
 
 /// When a write was sent, on both clocks.
@@ -89,6 +91,10 @@ pub(super) fn lasts(ttl: Duration) -> Duration {
 }
 
 impl LastWrite {
+    pub(super) fn record(&self) -> Result<LeaseRecord, Cause> {
+        LeaseRecord::decode(&self.value, self.revision)
+    }
+
     fn lasts(&self) -> Duration {
         lasts(self.ttl)
     }
@@ -173,9 +179,10 @@ impl Lease {
         self.0.last.lock().sent.at
     }
 
-    /// The revision of that write.
-    pub(crate) fn revision(&self) -> u64 {
-        self.0.last.lock().revision
+    /// That write, as a waiter must know it to replace it.
+    pub(crate) fn last_version(&self) -> KnownVersion {
+        let last = self.0.last.lock();
+        KnownVersion { revision: last.revision, token: self.epoch(), base: last.base }
     }
 
     pub(super) fn ttl(&self) -> Duration {
@@ -260,19 +267,21 @@ impl Drop for Lease {
     }
 }
 
-/// What a process remembers about the resources it has seen.
+/// This process's last tenure of each resource. It stays here after the caller drops it.
 #[derive(Default)]
 pub(super) struct Tenures {
-    by_name: Mutex<HashMap<Arc<str>, KnownResource>>,
+    by_name: Mutex<HashMap<Arc<str>, Lease>>,
     /// How many resources were left when those that this process does not hold were last forgotten.
     len_after_pruning: AtomicUsize,
 }
 
-/// What a process remembers about one resource.
-struct KnownResource {
-    epoch: u64,
-    /// This process's last lease of the resource. It stays here after the caller drops it.
-    last: Option<Lease>,
+/// What a process knows about a tenure of its own name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TenureStanding {
+    Held,
+    Over,
+    /// It has not granted this token, or has forgotten it.
+    Unknown,
 }
 
 impl Tenures {
@@ -280,48 +289,29 @@ impl Tenures {
     /// state.
     pub(super) fn hold(&self, resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
         let mut resources = self.by_name.lock();
-        if let Some(known) = resources.get(resource.name())
-            && let Some(lease) = &known.last
+        if let Some(lease) = resources.get(resource.name())
             && (lease.epoch(), lease.owner()) == (epoch, owner)
         {
             lease.note_stored(write);
             return lease.clone();
         }
-        let name = resource.shared_name();
         let lease = Lease::new(resource, owner, epoch, write);
         // Forgetting reads every resource, so a process that holds most of them must not try it at each claim.
         if resources.len() >= REMEMBERED_RESOURCES_MAX.max(2 * self.len_after_pruning.load(Ordering::Relaxed)) {
-            resources.retain(|_, known| known.last.as_ref().is_some_and(|lease| Arc::strong_count(&lease.0) > 1));
+            resources.retain(|_, lease| Arc::strong_count(&lease.0) > 1);
             self.len_after_pruning.store(resources.len(), Ordering::Relaxed);
         }
-        resources.insert(name, KnownResource { epoch, last: Some(lease.clone()) });
+        resources.insert(resource.shared_name(), lease.clone());
         lease
     }
 
-    /// Remembers the epoch of a resource that a peer holds.
-    pub(super) fn note_epoch(&self, resource: &Resource, epoch: u64) {
-        let mut resources = self.by_name.lock();
-        if let Some(known) = resources.get_mut(resource.name()) {
-            known.epoch = known.epoch.max(epoch);
-        } else if resources.len() < REMEMBERED_RESOURCES_MAX {
-            resources.insert(resource.shared_name(), KnownResource { epoch, last: None });
+    pub(super) fn standing(&self, resource: &Resource, epoch: u64, env: &Env) -> TenureStanding {
+        let last = self.by_name.lock().get(resource.name()).cloned();
+        match last.filter(|lease| lease.epoch() == epoch) {
+            Some(lease) if lease.is_over() || env.now() >= lease.good_until() => TenureStanding::Over,
+            Some(_) => TenureStanding::Held,
+            None => TenureStanding::Unknown,
         }
-    }
-
-    /// Whether this process held the resource at this epoch, and that tenure has ended.
-    pub(super) fn is_over(&self, resource: &Resource, epoch: u64, env: &Env) -> bool {
-        let last = self.by_name.lock().get(resource.name()).and_then(|known| known.last.clone());
-        last.is_some_and(|lease| lease.epoch() == epoch && (lease.is_over() || env.now() >= lease.good_until()))
-    }
-
-    /// The highest epoch seen of a resource.
-    pub(super) fn epoch(&self, resource: &Resource) -> Option<u64> {
-        self.by_name.lock().get(resource.name()).map(|known| known.epoch)
-    }
-
-    /// The highest epoch seen of every resource.
-    pub(super) fn epochs(&self) -> Vec<(Arc<str>, u64)> {
-        self.by_name.lock().iter().map(|(name, known)| (name.clone(), known.epoch)).collect()
     }
 }
 
@@ -337,7 +327,7 @@ mod tests {
             value: Bytes::new(),
             sent: SendTime::now(env),
             next_sent: None,
-            counter_revision: 0,
+            base: 0,
         }
     }
 
@@ -353,8 +343,8 @@ mod tests {
         assert_eq!(again.last().revision, 8, "an older write changes nothing");
         let next = tenures.hold(&resource, &"n1:1".into(), 5, write(&env, 600, 9));
         assert_eq!((first.last().revision, next.last().revision), (8, 9), "another epoch is another tenure");
-        tenures.note_epoch(&resource, 3);
-        assert_eq!(tenures.epoch(&resource), Some(5));
+        let standings = [4, 5].map(|epoch| tenures.standing(&resource, epoch, &env));
+        assert_eq!(standings, [TenureStanding::Unknown, TenureStanding::Held]);
     }
 
     #[tokio::test(start_paused = true)]

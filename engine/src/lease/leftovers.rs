@@ -12,7 +12,7 @@ use coordproto::lease::ends_by_age;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
-use super::rollback::{self, RollbackTarget};
+use super::rollback::{self, Rollback, RollbackTarget};
 use super::{Lease, Leases, LeasesInner};
 use crate::store::{Bucket, ROUNDS, Store};
 use crate::tasks;
@@ -30,7 +30,7 @@ const TRIES: u32 = 3;
 /// A write in doubt whose writer has given up.
 pub(super) enum Leftover {
     Tenure(Lease),
-    Claim(Resource, RollbackTarget),
+    Claim(Resource, Box<RollbackTarget>),
 }
 
 /// The leftovers, each with its tries. `None` while no task works on them.
@@ -100,9 +100,8 @@ impl<B: Bucket> LeasesInner<B> {
             Leftover::Tenure(lease) => self.write_released(lease, false).await.map(drop),
             Leftover::Claim(resource, target) => {
                 for _ in 0..ROUNDS {
-                    match rollback::release(self, resource, target).await? {
-                        Some(expected_revision) => target.expected_revision = expected_revision,
-                        None => return Ok(()),
+                    if rollback::release(self, resource, target).await? == Rollback::Settled {
+                        return Ok(());
                     }
                 }
                 Err(super::contended("give back", resource).into())

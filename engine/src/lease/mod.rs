@@ -5,19 +5,17 @@
 //! [`Lease::good_until`]. See [`Lease::state_after`].
 //!
 //! There are three buckets. `leases` holds seats and presence, and its age is their TTL. `duties` holds all other
-//! leases, each with its own deadline. `epochs` holds a counter and a placement hint for every resource, and never
-//! expires.
+//! leases, each with its own deadline. `epochs` holds the base of each one's tokens, and never expires.
 //!
 //! Uses [`crate::store`]. Protocol: `docs/internals/leases.md`. Requests of each operation:
-//! `tests/tests/costs/README.md`. Tests: `tests/src/cases/lease_*.rs` and `version_gate.rs`.
+//! `tests/tests/costs/README.md`. Tests: `tests/src/cases/lease_*.rs`.
 
-// The life of a lease. Read `claim`, `held` and `renew` first.
+// The life of a lease. Read `claim`, `base`, `held` and `renew` first.
+mod base;
 mod claim;
-mod counter;
-mod guess;
+mod expected;
 mod held;
 mod renew;
-mod version_gate;
 
 // Reading leases.
 mod crowded;
@@ -35,49 +33,58 @@ mod presences;
 
 // Holders outside this process, and waiters.
 mod delegated;
-mod successor;
+mod offer;
+
+// Groups of shards, and where seats ran last.
+mod group;
+mod hints;
 
 // Expiry when clocks are wrong.
 mod ages;
 mod clock;
 mod deadlines;
 
+// Stores of earlier releases.
+mod migration;
+
 // Metrics.
 mod operation;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Class, Key, Resource};
-use coordproto::lease::{PROTOCOL, ends_by_age, split_bar};
-use coordproto::listing::Version;
-use coordproto::record::lease::{EpochRecord, TenureValue, node_of};
-use coordproto::slot::{DUTIES, EPOCHS, LEASES};
-use futures_util::future::try_join3;
+use coordproto::api::ages::Ages;
+use coordproto::key::{Class, Resource};
+use coordproto::lease::{ends_by_age, split_bar};
+use coordproto::record::lease::{TenureValue, node_of};
+use coordproto::slot::{DUTIES, DUTY_TTL_MAX, EPOCHS, LEASES};
+use futures_util::future::{try_join, try_join3};
 use jiff::Timestamp;
 use serde_json::Value;
 
+use self::base::TokenBase;
+use crate::broadcast::Broadcast;
 use crate::clocks::Reading;
-use crate::env::{Env, Instant};
+use crate::env::Env;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
 
+pub use base::{CHECK_LIFETIME, raise_bases};
+pub(crate) use claim::ClaimMode;
 pub use claim::{Claim, Refusal};
-pub(crate) use claim::{ClaimMode, ClaimOptions};
 pub use coordproto::lease::LeaseRequest;
 pub(crate) use delegated::check as check_has_deadline;
 pub use delegated::{Delegated, Grant, Occupant};
+pub(crate) use group::GroupTerms;
 pub use held::{Lease, LeaseState};
+pub(crate) use migration::retire_older_group;
 pub use observe::Follower;
 pub(crate) use observe::{Interest, LeaseEvent, LeaseEvents};
+pub(crate) use offer::Handover;
 pub(crate) use operation::Family;
 pub use renew::{Release, Renew, Renewal};
-pub use successor::Handover;
-pub(crate) use successor::Successor;
-pub use version_gate::OlderLease;
 
 /// The settings of a fleet's leases.
 #[derive(Clone, Debug)]
@@ -88,13 +95,11 @@ pub struct Config {
     pub lease_ttl: Duration,
     /// The fewest replicas a bucket may have.
     pub replicas: u8,
-    /// The lease protocol of this build, [`PROTOCOL`].
-    pub protocol: u32,
 }
 
 impl Default for Config {
     fn default() -> Config {
-        Config { prefix: "crewlet".into(), lease_ttl: Duration::from_secs(45), replicas: 1, protocol: PROTOCOL }
+        Config { prefix: "crewlet".into(), lease_ttl: Duration::from_secs(45), replicas: 1 }
     }
 }
 
@@ -117,19 +122,26 @@ struct LeasesInner<B> {
     epochs: B,
     /// The TTL of a presence and of an unbound seat. It equals the age of `leases`, unless seats are bound.
     lease_ttl: Duration,
-    gate: version_gate::ProtocolGate,
-    guesses: guess::SeatGuesses,
+    /// Set in the leases of a group of shards. Its `leases` is the fleet's `duties`.
+    group: Option<GroupTerms>,
+    base_of_leases: Arc<TokenBase<B>>,
+    base_of_duties: Arc<TokenBase<B>>,
+    expectations: expected::Expectations,
     crowded: crowded::Crowded,
     tenures: held::Tenures,
     leftovers: leftovers::Leftovers,
-    counters: Box<operation::Counters>,
+    counters: Arc<operation::Counters>,
     clock: clock::BrokerClock,
     ages: ages::Ages,
     /// The first is for `duties`, and the second for `leases`.
     deadlines: [deadlines::Deadlines; 2],
     presences: presences::Presences,
-    /// How often the store had gone back to an older copy when the counters were last raised.
-    counters_raised_at_restarts: AtomicU64,
+}
+
+struct LeaseBuckets<B> {
+    leases: B,
+    duties: B,
+    epochs: B,
 }
 
 /// A live lease as a reader sees it.
@@ -145,8 +157,6 @@ pub struct LeaseView {
     pub deadline: Timestamp,
     /// The lease protocol of the build that holds it.
     pub protocol: u32,
-    /// The node on which the resource should run.
-    pub preferred: Option<String>,
     /// The holder's data about itself.
     pub meta: Option<Value>,
     /// When the tenure began, by the holder's wall clock.
@@ -168,12 +178,13 @@ impl LeaseView {
 }
 
 impl<S: Store> Leases<S> {
-    /// Opens or creates the three buckets, and records this build's protocol.
+    /// Opens or creates the three buckets, and the bases of their tokens. It upgrades the store of an earlier release.
     ///
     /// A `leases` bucket with another age than `config.lease_ttl` is used as it is, and the difference is logged.
     ///
     /// # Errors
-    /// A setting that no broker accepts, a bucket with fewer replicas than configured, or unknown.
+    /// A setting that no broker accepts, a bucket with fewer replicas than configured, a running process of an earlier
+    /// release, or unknown.
     pub async fn open(env: Env, store: &S, config: &Config) -> Result<Leases<S>, OpenError> {
         let spec = |slot| BucketSpec::of(slot, &config.prefix, config.lease_ttl, config.replicas);
         let specs = [&LEASES, &DUTIES, &EPOCHS].map(|slot| (slot, spec(slot)));
@@ -182,30 +193,18 @@ impl<S: Store> Leases<S> {
         }
         let [leases, duties, epochs] = specs.each_ref().map(|(slot, spec)| store.open_or_create(slot, spec));
         let (leases, duties, epochs) = try_join3(leases, duties, epochs).await?;
-        let age = leases.age().ok_or_else(|| OpenError::Endless { bucket: leases.name().to_owned() })?;
-        let age = leases.notes().ages().map_or(age, |ages| ages.lease_ttl);
-        // A TTL is a whole number of milliseconds, and an age may be finer.
-        let lease_ttl = Duration::from_millis(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
-        let counters_raised_at_restarts = AtomicU64::new(epochs.notes().restarts());
+        let lease_ttl = lease_ttl_of(&leases).ok_or_else(|| OpenError::Endless { bucket: leases.name().to_owned() })?;
         let inner = LeasesInner {
             env,
-            leases,
-            duties,
-            epochs,
-            lease_ttl,
-            gate: version_gate::ProtocolGate::new(config.protocol),
-            guesses: guess::SeatGuesses::default(),
-            crowded: crowded::Crowded::default(),
-            tenures: held::Tenures::default(),
-            leftovers: leftovers::Leftovers::default(),
-            counters: Box::default(),
-            clock: clock::BrokerClock::default(),
-            ages: ages::Ages::default(),
-            deadlines: Default::default(),
-            presences: presences::Presences::default(),
-            counters_raised_at_restarts,
+            ..LeasesInner::new(LeaseBuckets { leases, duties, epochs }, lease_ttl, store.broadcast())
         };
-        inner.declare_protocol().await?;
+        match inner.open_bases().await {
+            Err(Unknown { cause: Cause::BucketLost(_), .. }) => {
+                Box::pin(inner.migrate(store, config)).await?;
+                inner.open_bases().await?;
+            }
+            opened => opened?,
+        }
         Ok(Leases { inner: Arc::new(inner) })
     }
 
@@ -216,10 +215,10 @@ impl<S: Store> Leases<S> {
 
     /// Checks the terms of a claim. It sends nothing.
     pub(crate) fn check_terms(&self, terms: &LeaseRequest) -> Result<(), coordproto::answer::Error> {
-        claim::ClaimAttempt::new(&self.inner, terms, ClaimOptions::OWN).map(drop)
+        claim::ClaimAttempt::new(&self.inner, terms, ClaimMode::Own).map(drop)
     }
 
-    /// The live lease on a resource, or `None`. A claim under way does not count.
+    /// The live lease on a resource, or `None`.
     ///
     /// # Errors
     /// Unknown, also for a record that does not decode.
@@ -228,11 +227,7 @@ impl<S: Store> Leases<S> {
             let inner = &self.inner;
             let with_context = |unknown: Unknown| unknown.during("get", resource.name());
             let mut found = inner.read_record(resource).await.map_err(with_context)?;
-            if let Some(found) = found.as_mut().filter(|found| inner.awaits_epoch(found)) {
-                let counter = inner.epochs.get(resource.key()).await.map_err(with_context)?;
-                found.fill_epoch(resource, counter.as_ref()).map_err(with_context)?;
-            }
-            if let Some(found) = found.as_mut().filter(|found| found.live && found.under.is_some()) {
+            if let Some(found) = found.as_mut().filter(|found| found.live && found.under().is_some()) {
                 Box::pin(inner.follow_presence(found)).await.map_err(with_context)?;
             }
             let Some(found) = found.filter(|found| found.live) else { return Ok(None) };
@@ -249,22 +244,17 @@ impl<S: Store> Leases<S> {
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn list(&self, class: &Class, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
         self.counted(Family::List, async {
-            let by = self.inner.env.now() + LIST_WITHIN;
-            let mut views = self.inner.list(class, consistency, by).await?;
-            self.inner.fill_epochs(class, &mut views, consistency, by).await?;
-            if views.iter().any(|listed| listed.found.under.is_some()) {
-                Box::pin(self.inner.follow_presences(&mut views, consistency, by)).await?;
-            }
+            let views = self.inner.list_live(class, consistency).await?;
             Ok(views.into_iter().filter_map(|listed| listed.found.view(listed.resource, listed.expiry)).collect())
         })
         .await
     }
 
-    /// The names of a class that have a record, in one request: all live leases, claims under way, and leases that
-    /// ended less than their bucket's age ago.
+    /// The names of a class that have a record, in one request: all live leases, and leases that ended
+    /// less than their bucket's age ago.
     ///
-    /// While seats are bound, an ended presence is left out within a lease TTL. That takes further reads, and a write
-    /// for an expired one.
+    /// While seats are bound, and in a group, an ended presence is left out within a lease TTL. That takes further
+    /// reads, and a write for an ended one.
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.
@@ -272,18 +262,18 @@ impl<S: Store> Leases<S> {
         self.counted(Family::List, async {
             let bucket = self.inner.bucket_of(class.as_str());
             let asked = held::SendTime::now(&self.inner.env);
-            let index = bucket.paged_index(&class.filter(), bucket.deadline()).await;
+            let index = bucket.paged_index(&self.inner.filter(class.filter()), bucket.deadline()).await;
             let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
             self.inner.clock.read(index.clock, asked);
-            if ends_by_age(class.as_str()) {
+            if self.inner.ends_by_age(class.as_str()) {
                 self.inner.follow_ages(Reading::new(index.clock, asked.at, &self.inner.env), index.last_seq, None);
             }
-            if class.as_str() == "node" && self.inner.seat_ttl().is_some() {
+            if class.as_str() == "node" && self.inner.presences_outlast_their_ttl() {
                 return Box::pin(self.inner.live_names(&index))
                     .await
                     .map_err(|unknown| unknown.during("names", "node"));
             }
-            let resources = index.keys().filter_map(|key| Resource::from_key(&key).ok());
+            let resources = index.keys().filter_map(|key| self.inner.resource_at(&key));
             Ok(resources.map(|resource| resource.name().to_owned()).collect())
         })
         .await
@@ -296,68 +286,73 @@ impl<S: Store> Leases<S> {
         let last = lease.last();
         Barrier { bucket, key: lease.resource().key().clone(), revision: last.revision, sent: last.sent.at }
     }
-
-    /// The placement hints of a class: every resource ever leased with a hint, held or not, and its node. A hint
-    /// decides nothing, so an unreadable one is logged and left out.
-    ///
-    /// # Errors
-    /// Unknown, as for any listing.
-    pub async fn hints(&self, class: &Class) -> Result<Vec<(Resource, String)>, Unknown> {
-        self.counted(Family::List, async {
-            let epochs = &self.inner.epochs;
-            let by = self.inner.env.now() + LIST_WITHIN;
-            let listing = epochs.list(&class.filter(), &ReadConsistency::Leader, by).await;
-            let listing = listing.map_err(|unknown| unknown.during("hints", class.as_str()))?;
-            Ok(listing.entries.into_iter().filter_map(placement_hint).collect())
-        })
-        .await
-    }
-
-    /// The placement hints of these resources, from any replica.
-    pub(crate) async fn hints_of(&self, resources: &[Resource]) -> Result<Vec<(Resource, String)>, Unknown> {
-        let counters = read_from_any_replica(&self.inner.epochs, resources, self.inner.env.now() + LIST_WITHIN).await?;
-        Ok(counters.into_iter().filter_map(placement_hint).collect())
-    }
 }
 
-/// The versions of these resources, with one request for many. Some may be stale or missing.
-async fn read_from_any_replica<B: Bucket>(
-    bucket: &B,
-    resources: &[Resource],
-    by: Instant,
-) -> Result<Vec<(Key, Version)>, Unknown> {
-    let mut found = Vec::new();
-    // Without a head, the bucket may not allow the direct gets that a batched read needs.
-    let has_batches = !resources.is_empty() && bucket.head(by).await?.is_some();
-    for part in resources.chunks(KEYS_PER_BATCH) {
-        let names: Vec<&str> = part.iter().map(|resource| resource.key().as_str()).collect();
-        if has_batches && let crate::store::Copy::Whole(copy) = bucket.copy(&names, by).await? {
-            found.extend(copy.entries);
-            continue;
-        }
-        let reads: Vec<_> = part.iter().map(|resource| bucket.read(resource.key(), by)).collect();
-        let read = part.iter().zip(futures_util::future::try_join_all(reads).await?);
-        found.extend(read.filter_map(|(resource, version)| Some((resource.key().clone(), version?))));
-    }
-    Ok(found)
-}
-
-/// The keys of one batched read.
-const KEYS_PER_BATCH: usize = 1000;
-
-/// The placement hint in a counter.
-fn placement_hint((key, version): (Key, Version)) -> Option<(Resource, String)> {
-    let (Ok(resource), Some(value)) = (Resource::from_key(&key), version.value) else { return None };
-    match EpochRecord::decode(&value) {
-        Ok(record) => Some((resource, record.preferred?)),
-        Err(cause) => {
-            tracing::warn!(%resource, %cause, "placement_hint_unreadable");
-            None
-        }
-    }
+/// The TTL of a presence in this bucket `leases`. `None` if the bucket has no age.
+fn lease_ttl_of<B: Bucket>(leases: &B) -> Option<Duration> {
+    let age = leases.age()?;
+    let age = leases.notes().ages().map_or(age, |ages| ages.lease_ttl);
+    // A TTL is a whole number of milliseconds, and an age may be finer.
+    Some(Duration::from_millis(u64::try_from(age.as_millis()).unwrap_or(u64::MAX)))
 }
 
 impl<B: Bucket> LeasesInner<B> {
+    /// A process that knows nothing yet. It sends nothing.
+    fn new(buckets: LeaseBuckets<B>, lease_ttl: Duration, link: Broadcast) -> LeasesInner<B> {
+        let LeaseBuckets { leases, duties, epochs } = buckets;
+        LeasesInner {
+            env: leases.env().clone(),
+            base_of_leases: TokenBase::new(&LEASES, leases.clone(), lease_ttl, epochs.clone(), link.clone()),
+            base_of_duties: TokenBase::new(&DUTIES, duties.clone(), DUTY_TTL_MAX, epochs.clone(), link),
+            leases,
+            duties,
+            epochs,
+            lease_ttl,
+            group: None,
+            expectations: expected::Expectations::default(),
+            crowded: crowded::Crowded::default(),
+            tenures: held::Tenures::default(),
+            leftovers: leftovers::Leftovers::default(),
+            counters: Arc::default(),
+            clock: clock::BrokerClock::default(),
+            ages: ages::Ages::default(),
+            deadlines: Default::default(),
+            presences: presences::Presences::default(),
+        }
+    }
+
+    async fn open_bases(&self) -> Result<(), Unknown> {
+        try_join(self.base_of_leases.current(), self.base_of_duties.current()).await.map(drop)
+    }
+
+    fn base(&self, resource: &Resource) -> &Arc<TokenBase<B>> {
+        if ends_by_age(resource.class()) { &self.base_of_leases } else { &self.base_of_duties }
+    }
+
+    /// Whether the bucket's age ends the leases of a class. In a group, each has its own deadline.
+    fn ends_by_age(&self, class: &str) -> bool {
+        self.group.is_none() && ends_by_age(class)
+    }
+
+    /// Whether the record of an ended presence stays in its bucket.
+    fn presences_outlast_their_ttl(&self) -> bool {
+        self.group.is_some() || self.seat_ttl().is_some()
+    }
+
+    /// The live records of a class in key order. A bound seat counts only while its presence does.
+    async fn list_live(
+        &self,
+        class: &Class,
+        consistency: &ReadConsistency,
+    ) -> Result<Vec<records::ListedRecord>, Unknown> {
+        let by = self.env.now() + LIST_WITHIN;
+        let mut listed = self.list(class, consistency, by).await?;
+        if listed.iter().any(|listed| listed.found.under().is_some()) {
+            Box::pin(self.follow_presences(&mut listed, consistency, by)).await?;
+        }
+        Ok(listed)
+    }
+
     fn bucket(&self, resource: &Resource) -> &B {
         self.bucket_of(resource.class())
     }
@@ -368,7 +363,12 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// How long a bound seat lasts. `None` while seats are not bound.
     fn seat_ttl(&self) -> Option<Duration> {
-        self.leases.notes().ages().map(|ages| ages.seat_ttl)
+        self.binding_ages().map(|ages| ages.seat_ttl)
+    }
+
+    /// The two durations with which this process binds its seats.
+    fn binding_ages(&self) -> Option<Ages> {
+        self.group.as_ref().map_or_else(|| self.leases.notes().ages(), |group| group.ages)
     }
 
     /// The current age of the bucket `leases`, after which the broker deletes a record.

@@ -214,7 +214,6 @@ impl<B: Bucket> LeasesInner<B> {
 /// What a follower keeps of a record with a holder.
 #[derive(Clone, Copy)]
 struct FollowedTenure {
-    /// A new seat has no token in its record yet, and gets 0.
     token: u64,
     /// A hash of the `meta`, if that is of interest.
     meta: u64,
@@ -223,11 +222,11 @@ struct FollowedTenure {
 
 impl FollowedTenure {
     fn of(version: &Version, interest: Interest) -> Result<Option<FollowedTenure>, Cause> {
-        let record = version.value.as_deref().map(LeaseRecord::decode).transpose()?;
+        let record = LeaseRecord::of(version)?;
         Ok(record.filter(|record| record.owner.is_some()).and_then(|record| {
             let meta = record.meta.as_ref().filter(|meta| interest == Interest::Statuses || TenureValue::is(meta));
             Some(FollowedTenure {
-                token: record.epoch.or_else(|| record.awaits_epoch().then_some(0))?,
+                token: record.epoch?,
                 meta: BuildHasherDefault::<DefaultHasher>::default().hash_one(meta),
                 deadline: record.deadline(version.written, Expiry::ByDeadline),
             })

@@ -1,12 +1,15 @@
 //! Reads the presences that seats are bound to, and closes one that has expired.
 //!
+//! A group's ended presences would stay for three hours, and each read of the names would pay for them. So they are
+//! purged, and in a group a missing presence has ended.
+//!
 //! Uses [`coordproto::lease::Bond`]. Proof: `docs/internals/leases.md`. Tests: `tests/src/cases/lease_bound.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::key::{Class, Key, Resource};
+use coordproto::key::{Class, Filter, Key, Resource};
 use coordproto::lease::{Bond, Expiry};
 use coordproto::listing::Index;
 use coordproto::record::lease::Under;
@@ -18,6 +21,7 @@ use super::records::{FoundRecord, ListedRecord};
 use super::{Leases, LeasesInner, ROUNDS, contended};
 use crate::env::Instant;
 use crate::shared_check::SharedCheck;
+use crate::store::replace::purge_revision;
 use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
 use crate::tasks;
 
@@ -26,6 +30,9 @@ const CHECKS_MAX: usize = 4096;
 
 /// How many presences one read of the names closes. After an outage, every node finds all of them expired.
 const CLOSES_MAX: usize = 2;
+
+/// How many ended presences of a group one read of the names purges. A process in a crash loop adds five in that time.
+const PURGES_MAX: usize = 16;
 
 /// Whether a tenure has ended.
 type Check = Arc<SharedCheck<Result<bool, Error>>>;
@@ -42,7 +49,7 @@ pub(super) struct Presences {
 impl FoundRecord {
     /// The presence and the owner of a bound seat.
     fn bound(&self) -> Option<(&Under, &str)> {
-        self.under.as_deref().zip(self.record.as_ref()?.owner.as_deref())
+        self.under().zip(self.record.as_ref()?.owner.as_deref())
     }
 
     /// What this version of a presence says about a seat.
@@ -64,30 +71,40 @@ impl FoundRecord {
     }
 }
 
-fn resource_of(under: &Under) -> Result<Resource, Unknown> {
-    let name = format!("node:{}", under.node);
-    Resource::parse(&name).map_err(|error| Unknown::settled("read", name, Cause::Undecodable(error.to_string().into())))
-}
-
 impl<S: Store> Leases<S> {
     pub(crate) fn first_presence_ends(&self) -> Option<Instant> {
-        self.inner.seat_ttl().and_then(|_| self.inner.presences.live.lock().values().min().copied())
+        let first = self.inner.presences.live.lock().values().min().copied();
+        first.filter(|_| self.inner.presences_outlast_their_ttl())
     }
 }
 
 impl<B: Bucket> LeasesInner<B> {
+    fn resource_of(&self, under: &Under) -> Result<Resource, Unknown> {
+        let name = format!("node:{}", under.node);
+        self.resource(&name).map_err(|error| Unknown::settled("read", name, Cause::undecodable(error)))
+    }
+
     /// The reading of the clock also shows a process that seats have been bound since it opened the bucket.
-    async fn presence(&self, resource: &Resource) -> Result<Option<FoundRecord>, Unknown> {
-        let (version, clock) = try_join(self.leases.get(resource.key()), self.clock_of(resource.class())).await?;
+    async fn presence(&self, resource: &Resource, under: &Under) -> Result<Option<FoundRecord>, Unknown> {
+        let key = resource.key();
+        let (mut version, clock) = try_join(self.leases.get(key), self.clock_of(resource.class())).await?;
+        if version.is_none() && self.group.is_some() {
+            // A leader that was deposed before the presence began has no record either.
+            let only = Filter::only(key);
+            let found =
+                self.leases.since(&only, std::slice::from_ref(key), under.since, self.leases.deadline()).await?;
+            version = found.into_iter().next().map(|(_, version)| version);
+        }
         self.evaluate_record(resource, version, Some(clock)).await
     }
 
     /// Judges a bound seat for a reader.
     pub(super) async fn follow_presence(&self, seat: &mut FoundRecord) -> Result<(), Unknown> {
-        if let Some(under) = &seat.under
-            && let Some(presence) = self.presence(&resource_of(under)?).await?
-        {
-            seat.follow(&presence);
+        if let Some(under) = seat.under() {
+            match self.presence(&self.resource_of(under)?, under).await? {
+                Some(presence) => seat.follow(&presence),
+                None => seat.live = self.group.is_none(),
+            }
         }
         Ok(())
     }
@@ -103,8 +120,10 @@ impl<B: Bucket> LeasesInner<B> {
         let by_node = listed.iter().filter_map(|it| Some((it.resource.name().strip_prefix("node:")?, &it.found)));
         let presences: HashMap<&str, &FoundRecord> = by_node.collect();
         seats.retain_mut(|ListedRecord { found, .. }| {
-            if let Some(presence) = found.under.as_ref().and_then(|under| presences.get(&*under.node)) {
-                found.follow(presence);
+            match found.under().map(|under| presences.get(&*under.node)) {
+                Some(Some(presence)) => found.follow(presence),
+                Some(None) => found.live = self.group.is_none(),
+                None => {}
             }
             found.live
         });
@@ -126,10 +145,10 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// Writes a release over the presence if it has expired. A late renewal expects the same revision, so only one is stored.
     async fn close(&self, seat: (&Under, &str)) -> Result<bool, Error> {
-        let resource = resource_of(seat.0)?;
-        let mut found = self.presence(&resource).await?;
+        let resource = self.resource_of(seat.0)?;
+        let mut found = self.presence(&resource, seat.0).await?;
         for _ in 0..ROUNDS {
-            let Some(presence) = found else { return Ok(false) };
+            let Some(presence) = found else { return Ok(self.group.is_some()) };
             let bond = presence.bond(seat);
             let Some(record) = presence.record.filter(|_| bond == Bond::Expired) else {
                 return Ok(bond == Bond::Ended);
@@ -160,12 +179,26 @@ impl<B: Bucket> LeasesInner<B> {
         }
     }
 
+    /// Purges a group's ended presences in the background. A late renewal is either spared or refused.
+    fn purge_some(&self, listed: &[ListedRecord]) {
+        for ListedRecord { resource, found, .. } in listed.iter().filter(|it| !it.found.live).take(PURGES_MAX) {
+            let leases = self.leases.clone();
+            let resource = resource.clone();
+            let revision = found.revision;
+            tasks::detach(async move {
+                if let Err(error) = purge_revision(&leases, resource.key(), revision).await {
+                    tracing::debug!(%resource, %error, "lapsed_lease_not_released");
+                }
+            });
+        }
+    }
+
     /// The names of the live presences in an index. It reads the records that were not live, and all once one may have ended.
     pub(super) async fn live_names(&self, index: &Index) -> Result<BTreeSet<String>, Unknown> {
         let class = Class::node();
         let now = self.env.now();
         let mut known = self.presences.live.lock().clone();
-        self.deadlines_of(class.as_str()).reached(index.last_seq, now);
+        self.deadlines_of(class.as_str()).reached(index.last_seq, index.clock, self.resets(), now);
         if known.values().min().is_none_or(|first| *first <= now) {
             known.clear();
             self.clock_of(class.as_str()).await?;
@@ -178,14 +211,20 @@ impl<B: Bucket> LeasesInner<B> {
                 None => open.push(key),
             }
         }
-        let read = self.leases.since(&class.filter(), &open, index.last_seq, self.leases.deadline()).await?;
+        let read =
+            self.leases.since(&self.filter(class.filter()), &open, index.last_seq, self.leases.deadline()).await?;
         let listed = self.evaluate_records(&class, read, index.clock).await?;
-        self.close_some(&listed);
+        if self.group.is_some() {
+            self.purge_some(&listed);
+        } else {
+            self.close_some(&listed);
+        }
         for ListedRecord { resource, found, .. } in listed {
             let left = index.clock.duration_until(found.own_deadline()).try_into().unwrap_or_default();
             live.extend(found.live.then(|| (resource.key().clone(), now + self.lease_ttl.min(left))));
         }
-        let names = live.keys().flat_map(Resource::from_key).map(|resource| resource.name().to_owned()).collect();
+        let names =
+            live.keys().filter_map(|key| self.resource_at(key)).map(|resource| resource.name().to_owned()).collect();
         *self.presences.live.lock() = live;
         Ok(names)
     }

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
 use coordproto::clock::MARGIN;
 use coordproto::key::{Class, Key, Resource};
@@ -27,18 +26,25 @@ pub(super) struct FoundRecord {
     pub(super) written: Timestamp,
     /// `None` for a removal marker. It reads as absent, but has a revision to write over.
     pub(super) record: Option<LeaseRecord>,
-    /// The encoded record, if it is released or bound. Such a record may name its counter's revision.
-    pub(super) value: Option<Bytes>,
-    /// Whether an owner holds or claims the lease. A bound seat counts as live until its presence has been read.
+    /// The base of the claim that wrote this version. `None` once a later write has stored the token.
+    pub(super) claim_base: Option<u64>,
+    /// Whether an owner holds the lease. A bound seat counts as live until its presence has been read.
     pub(super) live: bool,
-    /// The presence that a bound seat ends with.
-    pub(super) under: Option<Box<Under>>,
-    /// The deadline of that presence, once it is known.
+    /// The deadline of the presence that a bound seat ends with, once it is known.
     pub(super) ends_by: Timestamp,
 }
 
 impl FoundRecord {
-    /// The lease that readers see. `None` for a released record, and for a claim that has no token yet.
+    pub(super) fn token(&self) -> Option<u64> {
+        self.record.as_ref()?.epoch
+    }
+
+    /// The presence that a bound seat ends with.
+    pub(super) fn under(&self) -> Option<&Under> {
+        self.record.as_ref()?.under.as_deref()
+    }
+
+    /// The lease that readers see. `None` for a released record, and for an older protocol's unfinished claim.
     pub(super) fn view(self, resource: Resource, expiry: Expiry) -> Option<LeaseView> {
         let record = self.record?;
         let deadline = record.deadline(self.written, expiry).min(self.ends_by);
@@ -48,7 +54,6 @@ impl FoundRecord {
             owner: record.owner?,
             epoch: record.epoch?,
             protocol: record.protocol,
-            preferred: record.preferred,
             meta: record.meta,
             acquired_at: record.acquired_at,
             revision: self.revision,
@@ -66,7 +71,7 @@ pub(super) struct ListedRecord {
 impl<B: Bucket> LeasesInner<B> {
     /// Whether the broker should have deleted a record a while ago, by this machine's clock.
     fn outlives_its_age(&self, resource: &Resource, written: Timestamp) -> bool {
-        ends_by_age(resource.class())
+        self.ends_by_age(resource.class())
             && Duration::try_from(written.duration_until(self.env.wall())).is_ok_and(|old| old > self.age() + MARGIN)
     }
 
@@ -76,13 +81,13 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     pub(super) fn expiry(&self, resource: &Resource) -> Expiry {
-        if ends_by_age(resource.class()) { Expiry::ByAge(self.age()) } else { Expiry::ByDeadline }
+        if self.ends_by_age(resource.class()) { Expiry::ByAge(self.age()) } else { Expiry::ByDeadline }
     }
 
     /// Reads a resource's record, and the broker's clock if only that can tell whether it is live.
     pub(super) async fn read_record(&self, resource: &Resource) -> Result<Option<FoundRecord>, Unknown> {
         let bucket = self.bucket(resource);
-        if ends_by_age(resource.class()) {
+        if self.ends_by_age(resource.class()) {
             let version = bucket.get(resource.key()).await?;
             self.evaluate_record(resource, version, None).await
         } else {
@@ -99,18 +104,11 @@ impl<B: Bucket> LeasesInner<B> {
         clock: Option<Timestamp>,
     ) -> Result<Option<FoundRecord>, Unknown> {
         let Some(Version { revision, written, value }) = version else { return Ok(None) };
-        let found = FoundRecord {
-            revision,
-            written,
-            record: None,
-            value: None,
-            live: false,
-            under: None,
-            ends_by: Timestamp::MAX,
-        };
+        let found =
+            FoundRecord { revision, written, record: None, claim_base: None, live: false, ends_by: Timestamp::MAX };
         let Some(value) = value else { return Ok(Some(found)) };
         let unreadable = |cause| Unknown::settled("read", resource.name(), cause);
-        let record = LeaseRecord::decode(&value).map_err(unreadable)?;
+        let (record, claim_base) = LeaseRecord::decode_with_base(&value, revision).map_err(unreadable)?;
         if clock.is_none() && record.owner.is_some() && self.outlives_its_age(resource, written) {
             // The reply shows whether another process has raised the age.
             Box::pin(self.clock_of(resource.class())).await?;
@@ -131,13 +129,10 @@ impl<B: Bucket> LeasesInner<B> {
         } else {
             record.is_live(written, expiry, now)
         };
-        let may_be_bound = record.owner.is_some() && record.ttl() > self.lease_ttl && resource.class() == "seat";
-        let under = if may_be_bound { LeaseRecord::under_in(&value).map_err(unreadable)?.map(Box::new) } else { None };
-        let value = (record.owner.is_none() || under.is_some()).then_some(value);
-        Ok(Some(FoundRecord { record: Some(record), value, live, under, ..found }))
+        Ok(Some(FoundRecord { record: Some(record), claim_base, live, ..found }))
     }
 
-    /// Every live record of a class in key order, claims under way included.
+    /// Every live record of a class in key order. A bound seat counts as live.
     pub(super) async fn list(
         &self,
         class: &Class,
@@ -165,13 +160,13 @@ impl<B: Bucket> LeasesInner<B> {
         by: Instant,
     ) -> Result<Vec<ListedRecord>, Unknown> {
         let asked = SendTime::now(&self.env);
-        let listing = self.bucket_of(class.as_str()).list(&class.filter(), consistency, by).await;
+        let listing = self.bucket_of(class.as_str()).list(&self.filter(class.filter()), consistency, by).await;
         let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
         // A listing by a quorum begins at its barrier, before `asked`. Its clock is therefore no reading of this
         // moment.
         if *consistency == ReadConsistency::Leader {
             self.clock.read(listing.clock, asked);
-            if ends_by_age(class.as_str()) {
+            if self.ends_by_age(class.as_str()) {
                 let written = listing.entries.iter().map(|(_, version)| version.written).max();
                 self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
             }
@@ -189,11 +184,11 @@ impl<B: Bucket> LeasesInner<B> {
         let mut listed = Vec::with_capacity(entries.len());
         for (key, version) in entries {
             // A key that names no resource belongs to another writer's record.
-            let Ok(resource) = Resource::from_key(&key) else { continue };
+            let Some(resource) = self.resource_at(&key) else { continue };
             let found = self.evaluate_listed_record(&resource, Some(version), Some(clock)).await?;
             listed.extend(found.map(|found| ListedRecord { expiry: self.expiry(&resource), resource, found }));
         }
-        if !ends_by_age(class.as_str()) || self.seat_ttl().is_some() {
+        if !self.ends_by_age(class.as_str()) || self.seat_ttl().is_some() {
             Box::pin(self.mark_ended(class.as_str(), &mut listed, clock))
                 .await
                 .map_err(|unknown| unknown.during("list", class.as_str()))?;

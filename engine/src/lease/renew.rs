@@ -11,12 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
+use coordproto::lease::KnownVersion;
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
-use futures_util::future::{Either, join, join_all, try_join};
+use futures_util::future::{Either, join_all, try_join};
 use futures_util::stream::{self, StreamExt};
 use serde_json::Value;
 
+use super::expected::Expected;
 use super::held::{LastWrite, Lease, LeaseState, SendTime};
 use super::operation::Family;
 use super::{Handover, Leases, LeasesInner, ROUNDS, contended};
@@ -113,7 +115,7 @@ impl<S: Store> Leases<S> {
         self.renew_burst(leases, None).await
     }
 
-    /// Renews the leases, and does the upkeep that follows each heartbeat. `reply_by` may extend the usual deadline.
+    /// Renews the leases. `reply_by` may extend the usual deadline.
     async fn renew_burst(&self, leases: &[Lease], reply_by: Option<Instant>) -> Vec<Renewal> {
         let renewals = if leases.len() <= RENEWALS_IN_FLIGHT_MAX {
             let all = join_all(leases.iter().map(|lease| async {
@@ -124,14 +126,7 @@ impl<S: Store> Leases<S> {
         } else {
             Either::Right(Box::pin(self.renew_in_window(leases)))
         };
-        // The heartbeat records the protocol, so that claims between two heartbeats need not.
-        let (answers, declared) = join(renewals, self.inner.declare_protocol()).await;
-        if let Err(unknown) = declared {
-            tracing::debug!(%unknown, "lease_protocol_not_declared");
-        }
-        self.inner.raise_counters();
-        self.inner.retire_three_writes();
-        answers
+        renewals.await
     }
 
     /// As [`Leases::renew_all`]. If a dead leader has swallowed the burst, it is sent again as soon as a new one
@@ -197,7 +192,7 @@ impl<S: Store> Leases<S> {
         renewals.into_iter().map(|(_, renewal)| renewal).collect()
     }
 
-    /// Ends a lease. Its counter and placement hint stay. A presence whose bound seats are not released ends at its
+    /// Ends a lease. A presence whose bound seats are not released ends at its
     /// deadline.
     ///
     /// # Errors
@@ -238,7 +233,11 @@ fn too_large(op: &'static str, lease: &Lease, error: &BadArgument) -> Unknown {
 
 impl<B: Bucket> LeasesInner<B> {
     async fn renew(&self, lease: &Lease, meta: Option<&Value>) -> Result<Renew, Error> {
-        let renewed = Priority::Renewal.run(self.try_renew(lease, meta)).await?;
+        let renewed = match Priority::Renewal.run(self.try_renew(lease, meta)).await {
+            // The record is gone with its bucket, and the next new handle can claim the lease.
+            Err(Error::Unknown(Unknown { cause: Cause::BucketLost(_), .. })) => Renew::Lost,
+            answer => answer?,
+        };
         if renewed == Renew::Lost || self.has_gone_back(lease) {
             lease.end();
             return Ok(Renew::Lost);
@@ -271,7 +270,7 @@ impl<B: Bucket> LeasesInner<B> {
             }
             let sent = SendTime::now(&self.env);
             if let Some(meta) = meta {
-                last.value = with_meta(&last.value, meta)?;
+                last.value = with_meta(&last, meta)?;
             }
             self.bind(lease, &mut last)?;
             let write = Write::Value(last.value.clone());
@@ -356,19 +355,19 @@ impl<B: Bucket> LeasesInner<B> {
             if last.value.is_empty() {
                 return Ok(RecordAfterRelease::Nothing);
             }
-            let released = LeaseRecord::decode(&last.value).map_err(|cause| undecodable(lease, cause))?.released();
-            let released = if last.counter_revision == 0 {
-                released.encode()
-            } else {
-                released.encode_with_counter(last.counter_revision)
+            let released = last.record().map_err(|cause| undecodable(lease, cause))?.released().encode();
+            let resource = lease.resource();
+            let base = self.base(resource).last_known();
+            let stored_at = |revision| {
+                self.expect(resource, Expected::Free(KnownVersion { revision, token: lease.epoch(), base }));
+                RecordAfterRelease::Released
             };
-            let key = lease.resource().key();
             let write = Write::Value(released.clone());
-            match self.bucket(lease.resource()).put(key, write, Expect::At(last.revision)).await? {
-                Put::Stored(_) => return Ok(RecordAfterRelease::Released),
+            match self.bucket(resource).put(resource.key(), write, Expect::At(last.revision)).await? {
+                Put::Stored(revision) => return Ok(stored_at(revision)),
                 // Only the holder writes such a record while its lease lasts.
                 Put::Conflict(Some(version)) if version.value.as_ref() == Some(&released) => {
-                    return Ok(RecordAfterRelease::Released);
+                    return Ok(stored_at(version.revision));
                 }
                 Put::Conflict(None | Some(Version { value: None, .. })) => return Ok(RecordAfterRelease::Nothing),
                 Put::Conflict(found) => match own_record(lease, found)? {
@@ -421,25 +420,18 @@ impl OwnRecord {
 }
 
 fn claim_id_of(last: &LastWrite) -> Result<Option<String>, Error> {
-    Ok(LeaseRecord::decode(&last.value).map_err(|cause| Unknown::settled("read", "", cause))?.claim)
+    Ok(last.record().map_err(|cause| Unknown::settled("read", "", cause))?.claim)
 }
 
 /// Decodes a version, if it belongs to this lease's tenure.
 fn own_record(lease: &Lease, found: Option<Version>) -> Result<Option<OwnRecord>, Error> {
     let Some(Version { revision, value: Some(value), .. }) = found else { return Ok(None) };
-    let mut record = LeaseRecord::decode(&value).map_err(|cause| undecodable(lease, cause))?;
-    if record.awaits_epoch() {
-        // A claim in two writes left this record. The claim id shows whether it began this tenure.
-        let last = lease.last();
-        if !last.value.is_empty() && record.claim == claim_id_of(&last)? {
-            record.epoch = Some(lease.epoch());
-        }
-    }
+    let record = LeaseRecord::decode(&value, revision).map_err(|cause| undecodable(lease, cause))?;
     Ok(record.is_tenure(lease.owner(), lease.epoch()).then_some(OwnRecord { revision, value, record }))
 }
 
-fn with_meta(value: &Bytes, meta: &Value) -> Result<Bytes, Error> {
-    let record = LeaseRecord::decode(value).map_err(|cause| Unknown::settled("renew", "", cause))?;
+fn with_meta(last: &LastWrite, meta: &Value) -> Result<Bytes, Error> {
+    let record = last.record().map_err(|cause| Unknown::settled("renew", "", cause))?;
     Ok(LeaseRecord { meta: Some(meta.clone()), ..record }.encode())
 }
 

@@ -1,4 +1,4 @@
-//! Rolls back the writes of a claim that failed or was dropped.
+//! Rolls back the write of a claim that failed or was dropped.
 //!
 //! Such a claim may have left a record in its name, which would block the resource for a TTL. Reading the record and
 //! releasing it is not enough: a write in doubt can be stored after the read.
@@ -12,11 +12,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
-use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
 
 use super::LeasesInner;
@@ -30,7 +28,10 @@ use crate::tasks;
 /// The longest wait between two tries while the store does not reply.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Owns a claim's record. If it is dropped while armed, it rolls the claim's writes back in the background.
+/// The length of a claim's id. Each further write of the claim appends its number.
+const CLAIM_ID_BYTES: usize = 16;
+
+/// Owns a claim's record. If it is dropped while armed, it rolls the claim's write back in the background.
 ///
 /// It copies data only then, so a claim that succeeds pays nothing for it.
 pub(super) struct RollbackGuard<'a, B: Bucket> {
@@ -38,38 +39,56 @@ pub(super) struct RollbackGuard<'a, B: Bucket> {
     terms: &'a LeaseRequest,
     /// The claim's next record.
     pub(super) record: LeaseRecord,
-    /// The version that the claim's next or unanswered write replaces. `None` while there is nothing to roll back.
+    /// The version that a rollback replaces: that of the write in doubt, or the claim's own. `None` if there is nothing to
+    /// roll back.
     armed: Option<Predecessor>,
+    writes: u32,
+    has_stored: bool,
+    is_forbidden: bool,
 }
 
 /// The version of the record that a claim replaces.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Predecessor {
     /// The revision that the claim's write expects, 0 for no record.
     pub(super) revision: u64,
-    /// The last tenure's epoch, if it is known. A rollback keeps it in the record.
+    /// The record's fencing token. A rollback stores at least this one.
     pub(super) epoch: Option<u64>,
+}
+
+impl Predecessor {
+    pub(super) const ABSENT: Predecessor = Predecessor { revision: 0, epoch: None };
 }
 
 /// What a rollback needs to recognise a claim's record, and to release it.
 pub(super) struct RollbackTarget {
-    owner: Option<String>,
-    claim: Option<String>,
-    release: Bytes,
+    /// The claim's record, with the token to store.
+    record: LeaseRecord,
     /// The revision that the write in doubt expects.
-    pub(super) expected_revision: u64,
+    expected_revision: u64,
+}
+
+/// The result of one write of a rollback.
+#[derive(PartialEq)]
+pub(super) enum Rollback {
+    Settled,
+    /// The claim's write was stored first, and the next try must release it.
+    Overtaken,
 }
 
 impl RollbackTarget {
     /// The rollback of a record that is known to be stored at this revision.
     pub(super) fn of(record: LeaseRecord, expected_revision: u64) -> RollbackTarget {
-        RollbackTarget {
-            owner: record.owner.clone(),
-            claim: record.claim.clone(),
-            release: record.released().encode(),
-            expected_revision,
-        }
+        RollbackTarget { record, expected_revision }
     }
+}
+
+/// Whether one claim has written both records. It compares the owner too: processes with the same seed draw the same ids.
+fn have_one_claim(one: &LeaseRecord, other: &LeaseRecord) -> bool {
+    fn id_of(record: &LeaseRecord) -> Option<&str> {
+        record.claim.as_deref().map(|id| id.get(..CLAIM_ID_BYTES).unwrap_or(id))
+    }
+    one.owner.is_some() && one.owner == other.owner && id_of(one) == id_of(other)
 }
 
 impl<'a, B: Bucket> RollbackGuard<'a, B> {
@@ -78,37 +97,54 @@ impl<'a, B: Bucket> RollbackGuard<'a, B> {
         terms: &'a LeaseRequest,
         record: LeaseRecord,
     ) -> RollbackGuard<'a, B> {
-        RollbackGuard { inner, terms, record, armed: None }
+        RollbackGuard { inner, terms, record, armed: None, writes: 0, has_stored: false, is_forbidden: false }
     }
 
-    /// Call it before the claim writes over `predecessor`.
-    pub(super) fn arm(&mut self, predecessor: Predecessor) {
+    /// Call it before the claim writes over `predecessor`. Returns the record to write, with an id of its own.
+    pub(super) fn begin_write(&mut self, predecessor: Predecessor) -> &mut LeaseRecord {
         self.armed = Some(predecessor);
+        if let Some(id) = self.record.claim.as_mut().filter(|_| self.writes > 0) {
+            id.replace_range(CLAIM_ID_BYTES.., &format!("{:x}", self.writes));
+        }
+        self.writes += 1;
+        &mut self.record
     }
 
-    /// The win was stored, so the claim's next write expects its revision.
-    pub(super) fn note_win(&mut self, won_revision: u64) {
-        if let Some(armed) = &mut self.armed {
-            armed.revision = won_revision;
+    /// The write was stored with this token.
+    pub(super) fn note_stored(&mut self, revision: u64, token: u64) {
+        let epoch = self.armed.and_then(|predecessor| predecessor.epoch).max(Some(token));
+        self.armed = Some(Predecessor { revision, epoch });
+        self.has_stored = true;
+    }
+
+    /// The write is not stored, and never will be.
+    pub(super) fn note_conflict(&mut self) {
+        if !self.has_stored {
+            self.disarm();
         }
+    }
+
+    /// Whether a write of this claim has stored `record`.
+    pub(super) fn has_written(&self, record: &LeaseRecord) -> bool {
+        self.writes > 0 && have_one_claim(record, &self.record)
     }
 
     /// No write is left to roll back.
     pub(super) fn disarm(&mut self) {
         self.armed = None;
     }
+
+    /// A write over a live lease of the claim's own owner must not be rolled back.
+    pub(super) fn set_forbidden(&mut self, is_forbidden: bool) {
+        self.is_forbidden = is_forbidden;
+    }
 }
 
 impl<B: Bucket> Drop for RollbackGuard<'_, B> {
     fn drop(&mut self) {
-        let Some(predecessor) = self.armed else { return };
-        // Use the requested hint: the recorded one may have made the record too large.
-        let released = self.record.clone().released();
-        let preferred = self.terms.preferred.clone();
-        let release = LeaseRecord { epoch: predecessor.epoch, preferred, ..released }.encode();
-        let owner = self.record.owner.take();
-        let claim = self.record.claim.take();
-        let target = RollbackTarget { owner, claim, release, expected_revision: predecessor.revision };
+        let Some(predecessor) = self.armed.filter(|_| !self.is_forbidden) else { return };
+        let record = LeaseRecord { epoch: predecessor.epoch, base: None, meta: None, ..self.record.clone() };
+        let target = RollbackTarget::of(record, predecessor.revision);
         let inner = self.inner.clone();
         let resource = self.terms.resource.clone();
         let until = inner.env.now() + self.terms.ttl;
@@ -126,9 +162,9 @@ async fn roll_back<B: Bucket>(
 ) {
     let mut round = 0;
     while inner.env.now() < until {
-        match release(inner, resource, &target).await {
-            Ok(Some(expected_revision)) => target.expected_revision = expected_revision,
-            Ok(None) => {
+        match release(inner, resource, &mut target).await {
+            Ok(Rollback::Overtaken) => {}
+            Ok(Rollback::Settled) => {
                 tracing::debug!(%resource, "lease_given_back");
                 return;
             }
@@ -142,22 +178,22 @@ async fn roll_back<B: Bucket>(
     }
     tracing::warn!(%resource, "lease_give_back_abandoned");
     // A leader without a quorum may still have the write in its log.
-    inner.leave(Leftover::Claim(resource.clone(), target));
+    inner.leave(Leftover::Claim(resource.clone(), Box::new(target)));
 }
 
-/// Writes the release once. Returns `None` when the record is settled, or the revision of this claim's record, which
-/// the next try must release.
+/// Writes the release once. If it finds the claim's record instead, it aims `target` at that.
 pub(super) async fn release<B: Bucket>(
     inner: &LeasesInner<B>,
     resource: &Resource,
-    target: &RollbackTarget,
-) -> Result<Option<u64>, Error> {
-    let write = Write::Value(target.release.clone());
+    target: &mut RollbackTarget,
+) -> Result<Rollback, Error> {
+    let write = Write::Value(target.record.clone().released().encode());
     let put = write_once(inner.bucket(resource), resource.key(), write, target.expected_revision).await?;
     // Stored, or refused because there is no record. Either way the write in doubt can never be stored.
-    let Put::Conflict(Some(Version { revision, value: Some(value), .. })) = put else { return Ok(None) };
-    let record = LeaseRecord::decode(&value).map_err(|cause| Unknown::settled("give back", resource.name(), cause))?;
-    // Compare the owner too: processes with the same seed draw the same ids.
-    let is_own_record = record.owner.is_some() && (&record.owner, &record.claim) == (&target.owner, &target.claim);
-    Ok(is_own_record.then_some(revision))
+    let Put::Conflict(Some(version)) = put else { return Ok(Rollback::Settled) };
+    let found = LeaseRecord::of(&version).map_err(|cause| Unknown::settled("give back", resource.name(), cause))?;
+    let Some(own) = found.filter(|found| have_one_claim(found, &target.record)) else { return Ok(Rollback::Settled) };
+    target.record.epoch = target.record.epoch.max(own.epoch);
+    target.expected_revision = version.revision;
+    Ok(Rollback::Overtaken)
 }

@@ -40,9 +40,9 @@ impl Failure for Unknown {
             Cause::Disconnected => Answer::Disconnected,
             Cause::Timeout => Answer::Timeout,
             Cause::NoResponders | Cause::Leaderless => Answer::NoLeader,
-            Cause::Unavailable { .. } => Answer::Unavailable,
+            Cause::Unavailable { .. } | Cause::BucketLost(_) => Answer::Unavailable,
             Cause::Stale { .. } | Cause::Refused => Answer::Stale,
-            Cause::Garbage(_) | Cause::Undecodable(_) => Answer::Unreadable,
+            Cause::Garbage(_) | Cause::Undecodable(_) | Cause::LaterProtocol(_) => Answer::Unreadable,
             Cause::Contended { .. } => Answer::Contended,
             Cause::TooMany { .. } | Cause::TooLarge(_) => Answer::TooLarge,
         })

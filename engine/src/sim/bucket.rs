@@ -10,6 +10,7 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, Version};
+use coordproto::record::token_base::{Term, TermState};
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::Timestamp;
@@ -269,6 +270,14 @@ impl Bucket for SimBucket {
 
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
         self.info("", by, |it, clock| it.state.standing(clock)).await
+    }
+
+    async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
+        let describe = |it: &Replica, clock| {
+            let term = Term { since: it.leads_since.map(|since| since.to_string()), ..Term::default() };
+            TermState { term, stream: it.state.standing(clock) }
+        };
+        self.info("", by, describe).await
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {

@@ -122,6 +122,9 @@ impl fmt::Display for BootError {
         if let [OpenError::BadArgument(error)] = &self.failed[..] {
             return write!(f, "{error}");
         }
+        if let [error @ OpenError::OlderProcess { .. }] = &self.failed[..] {
+            return write!(f, "{error}");
+        }
         write!(f, "{} of {} buckets cannot be used", self.failed.len(), SLOTS.len())?;
         // An account's limit refuses many buckets with the same words.
         let same_rule = |a: &OpenError, b: &OpenError| matches!((a, b), (OpenError::BadArgument(a), OpenError::BadArgument(b)) if a.rule == b.rule);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::batch::Item;
-use coordproto::key::Key;
+use coordproto::key::{Key, KeyPrefix};
 use coordproto::record::budget::Scope;
 use coordproto::slot::BUDGETS;
 use coordproto::tally::{self, Ceilings, Charged, Refusal, Usage, Verdict};
@@ -45,11 +45,13 @@ use crate::tasks;
 /// The budgets of a company. Clones share one queue of charges.
 pub struct Budgets<S: Store> {
     counter: Arc<Counter<S::Bucket>>,
+    /// Where the records of a program's budget lie. `None` for the company's.
+    prefix: Option<KeyPrefix>,
 }
 
 impl<S: Store> Clone for Budgets<S> {
     fn clone(&self) -> Self {
-        Budgets { counter: self.counter.clone() }
+        Budgets { counter: self.counter.clone(), prefix: self.prefix.clone() }
     }
 }
 
@@ -198,14 +200,13 @@ struct Place {
 }
 
 impl Place {
-    fn org() -> Place {
-        Place { scope: Scope::Org, key: Scope::Org.key().expect("it is made of literal bytes") }
+    fn new(prefix: Option<&KeyPrefix>, scope: Scope) -> Result<Place, BadArgument> {
+        let key = scope.key()?;
+        Ok(Place { scope, key: prefix.map(|prefix| prefix.key(&key)).unwrap_or(key) })
     }
 
-    fn seat(handle: &str) -> Result<Place, BadArgument> {
-        let scope = Scope::Seat(handle.into());
-        let key = scope.key()?;
-        Ok(Place { scope, key })
+    fn org(prefix: Option<&KeyPrefix>) -> Place {
+        Place::new(prefix, Scope::Org).expect("it is made of literal bytes")
     }
 
     fn told(&self, op: &'static str, unknown: Unknown) -> Unknown {
@@ -223,11 +224,19 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// As [`Settings::open`].
     pub async fn open(store: &S, settings: &Settings) -> Result<Budgets<S>, OpenError> {
-        Ok(Budgets::over(settings.open(store, &BUDGETS).await?))
+        Ok(Budgets::over(settings.open(store, &BUDGETS).await?, None))
     }
 
-    pub(crate) fn over(bucket: S::Bucket) -> Budgets<S> {
-        Budgets { counter: Arc::new(Counter::new(bucket)) }
+    pub(crate) fn over(bucket: S::Bucket, prefix: Option<KeyPrefix>) -> Budgets<S> {
+        Budgets { counter: Arc::new(Counter::new(bucket, Place::org(prefix.as_ref()).key)), prefix }
+    }
+
+    fn org(&self) -> Place {
+        Place::org(self.prefix.as_ref())
+    }
+
+    fn seat(&self, handle: &str) -> Result<Place, BadArgument> {
+        Place::new(self.prefix.as_ref(), Scope::Seat(handle.into()))
     }
 
     /// Like [`Budgets::open`], but every charge gets its own write. Benchmarks compare the two.
@@ -236,7 +245,7 @@ impl<S: Store> Budgets<S> {
     /// As [`Budgets::open`].
     pub async fn open_uncombined(store: &S, settings: &Settings) -> Result<Budgets<S>, OpenError> {
         let bucket = settings.open(store, &BUDGETS).await?;
-        Ok(Budgets { counter: Arc::new(Counter::uncombined(bucket, 1)) })
+        Ok(Budgets { counter: Arc::new(Counter::uncombined(bucket, 1)), prefix: None })
     }
 
     /// Charges a seat and the company in the given windows. `now` is the caller's clock. A charge of 0 tokens writes
@@ -256,7 +265,7 @@ impl<S: Store> Budgets<S> {
         now: Timestamp,
     ) -> Result<Charge, ChargeError> {
         operation::write(&self.counter.bucket, async {
-            let seat = Place::seat(seat)?;
+            let seat = self.seat(seat)?;
             let share = |ceilings| Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
             let (org, own) = self.both("charge", &seat, share(caps.org), share(caps.seat)).await?;
             let refused = [(Scope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
@@ -284,7 +293,7 @@ impl<S: Store> Budgets<S> {
     ) -> Result<(Gate, Usage), Unknown> {
         operation::write(&self.counter.bucket, async {
             let share = Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
-            let Charged { verdict, usage } = self.one("charge", Place::org(), share).await?;
+            let Charged { verdict, usage } = self.one("charge", self.org(), share).await?;
             let Verdict::Refused(refusal) = verdict else { return Ok((Gate::Admitted, usage)) };
             Ok((Gate::Refused(Refused { scope: Scope::Org, refusal }), usage))
         })
@@ -298,7 +307,7 @@ impl<S: Store> Budgets<S> {
     /// As [`Budgets::charge`].
     pub async fn post_charge(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<Counters, ChargeError> {
         operation::write(&self.counter.bucket, async {
-            let seat = Place::seat(seat)?;
+            let seat = self.seat(seat)?;
             let share = || Item { tokens, windows: windows.clone(), check: None };
             let (org, own) = self.both("post charge", &seat, share(), share()).await?;
             Ok(Counters { org: org.usage, seat: own.usage })
@@ -311,7 +320,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// An invalid handle, before anything is sent; or unknown.
     pub async fn post_charge_seat(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<Usage, Error> {
-        operation::write(&self.counter.bucket, async { Ok(self.post_one(Place::seat(seat)?, tokens, windows).await?) })
+        operation::write(&self.counter.bucket, async { Ok(self.post_one(self.seat(seat)?, tokens, windows).await?) })
             .await
     }
 
@@ -320,7 +329,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// Unknown.
     pub async fn post_charge_org(&self, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
-        operation::write(&self.counter.bucket, self.post_one(Place::org(), tokens, windows)).await
+        operation::write(&self.counter.bucket, self.post_one(self.org(), tokens, windows)).await
     }
 
     /// Records that a call was refused before it was made. Counts no tokens. The record is the company's if it has no room,
@@ -336,7 +345,7 @@ impl<S: Store> Budgets<S> {
         now: Timestamp,
     ) -> Result<Option<Refused>, Error> {
         operation::write(&self.counter.bucket, async {
-            let seat = Place::seat(seat)?;
+            let seat = self.seat(seat)?;
             let stamp = async |place: &Place, ceilings: Ceilings| {
                 let refusal = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
                 let counter = self.counter.clone();
@@ -350,7 +359,7 @@ impl<S: Store> Budgets<S> {
                 };
                 Ok(Some(Refused { scope: place.scope.clone(), refusal }))
             };
-            let Some(company) = stamp(&Place::org(), caps.org).await? else {
+            let Some(company) = stamp(&self.org(), caps.org).await? else {
                 return Ok(stamp(&seat, caps.seat).await?);
             };
             // A refusal names the window that ends last, of both scopes.
@@ -376,8 +385,8 @@ impl<S: Store> Budgets<S> {
     /// An invalid handle, before anything is sent; or unknown, also when a record cannot be read.
     pub async fn used(&self, seat: &str, windows: &Windows) -> Result<Counters, Error> {
         operation::read(&self.counter.bucket, async {
-            let seat = Place::seat(seat)?;
-            let org = Place::org();
+            let seat = self.seat(seat)?;
+            let org = self.org();
             let (org, seat) = try_join(self.read("used", &org, windows), self.read("used", &seat, windows)).await?;
             Ok(Counters { org, seat })
         })
@@ -389,7 +398,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// Unknown, also when the record cannot be read.
     pub async fn used_org(&self, windows: &Windows) -> Result<Usage, Unknown> {
-        operation::read(&self.counter.bucket, self.read("used", &Place::org(), windows)).await
+        operation::read(&self.counter.bucket, self.read("used", &self.org(), windows)).await
     }
 
     /// The counters of every scope that has a record, by key.
@@ -409,7 +418,7 @@ impl<S: Store> Budgets<S> {
         org_share: Item,
         seat_share: Item,
     ) -> Result<(Charged, Charged), ChargeError> {
-        let org = Place::org();
+        let org = self.org();
         if seat_share.tokens == 0 {
             let nothing = try_join(self.nothing(op, &org, &org_share), self.nothing(op, seat, &seat_share));
             return Ok(nothing.await?);

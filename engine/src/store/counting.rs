@@ -11,6 +11,7 @@ use coordproto::answer::{Error, Unknown};
 use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
+use coordproto::record::token_base::TermState;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
@@ -225,6 +226,11 @@ impl<B: Bucket> Bucket for Counting<B> {
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
         self.below.standing(by).await
+    }
+
+    async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
+        self.counters.standing.fetch_add(1, Ordering::Relaxed);
+        self.below.term(by).await
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {

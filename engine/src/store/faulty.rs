@@ -14,6 +14,7 @@ use coordproto::answer::{BadArgument, Cause, Error, Unknown};
 use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
+use coordproto::record::token_base::TermState;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
@@ -500,6 +501,10 @@ impl<B: Bucket> Bucket for Faulty<B> {
 
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
         self.ask(self.fault(Verb::StreamState, ""), "standing", "", self.below.standing(by)).await
+    }
+
+    async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
+        self.ask(self.fault(Verb::StreamState, ""), "term", "", self.below.term(by)).await
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {

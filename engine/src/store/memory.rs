@@ -16,6 +16,7 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, goes_on};
+use coordproto::record::token_base::{Term, TermState};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -253,6 +254,12 @@ impl Bucket for MemoryBucket {
         let stream = self.with(|state, clock| state.standing(clock));
         self.notes.set_records(stream.records);
         Ok(stream)
+    }
+
+    async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
+        let since = self.clock.leader.lock().since.unwrap_or_default();
+        let term = Term { since: Some(since.to_string()), ..Term::default() };
+        Ok(TermState { term, stream: self.standing(by).await? })
     }
 
     async fn head(&self, _by: Instant) -> Result<Option<Head>, Unknown> {

@@ -48,6 +48,7 @@ use coordproto::api::ages::Ages;
 use coordproto::attempt::Trail;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
+use coordproto::record::token_base::TermState;
 use coordproto::slot::Slot;
 use futures_util::future::Either;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -327,6 +328,12 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// # Errors
     /// As [`Bucket::index`].
     fn standing(&self, by: Instant) -> impl Future<Output = Result<StreamState, Unknown>> + Send;
+
+    /// As [`Bucket::standing`], with the term of the leader that replied.
+    ///
+    /// # Errors
+    /// As [`Bucket::index`].
+    fn term(&self, by: Instant) -> impl Future<Output = Result<TermState, Unknown>> + Send;
 
     /// As [`Bucket::standing`], with the first sequence, the size and the leader, which a reader by sequence needs. `None`,
     /// without a request, if the bucket's settings do not allow [`Bucket::tail`].

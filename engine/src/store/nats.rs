@@ -5,6 +5,7 @@
 //! Uses [`crate::jetstream`]. Tests: `tests/tests/contract.rs`.
 
 mod index;
+mod loss;
 mod page;
 mod scan;
 mod size;
@@ -25,12 +26,14 @@ use coordproto::api::lasting::{Lasting, NO_JETSTREAM};
 use coordproto::api::requests::{Storage, StreamConfig};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version};
-use coordproto::slot::Slot;
+use coordproto::record::token_base::{Term, TermState};
+use coordproto::slot::{EPOCHS, Slot};
 use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
 
 use self::index::{IndexPage, IndexPages};
+use self::loss::LossWatch;
 pub use self::scan::NatsPass;
 pub use self::size::BucketSize;
 use super::listing::key_scan::CONSUMER_DELETE_TIMEOUT;
@@ -109,6 +112,36 @@ impl Nats {
         self.jetstream.delete_stream(&stream_of(bucket), self.jetstream.deadline()).await
     }
 
+    /// Opens a bucket as it is, without a write and without checking its settings. `None` if there is no such bucket.
+    pub(crate) async fn open_existing(&self, name: &str) -> Result<Option<NatsBucket>, Unknown> {
+        let Some(info) = self.jetstream.info(&stream_of(name), None, self.jetstream.deadline()).await? else {
+            return Ok(None);
+        };
+        let config = info.config().map_err(|garbage| Unknown::settled("open", name, garbage.into()))?;
+        Ok(Some(self.bucket(name, &config, &info)))
+    }
+
+    fn bucket(&self, name: &str, config: &StreamConfig, info: &api::Info) -> NatsBucket {
+        let mut notes = Notes::new(self.jetstream.env());
+        notes.distance = self.jetstream.distance().clone();
+        notes.set_records(info.messages);
+        notes.set_ages(info.ages(), info.last_seq);
+        NatsBucket {
+            jetstream: self.jetstream.clone(),
+            name: name.into(),
+            stream: stream_of(name).into(),
+            prefix: format!("$KV.{name}.").into(),
+            age: age_of(config),
+            replicas: u8::try_from(config.replicas).unwrap_or(u8::MAX),
+            keeps_one_revision: config.max_msgs_per_subject == 1,
+            reads_by_sequence: config.max_msgs_per_subject == 1 && config.allow_direct,
+            notes: Arc::new(notes),
+            is_checking_rollback: Arc::default(),
+            size: Arc::default(),
+            loss: Arc::new(LossWatch::new(self.jetstream.link().borrow().losses)),
+        }
+    }
+
     /// Creates a bucket's stream if it does not exist, and waits until writes from this connection reach it. Returns the
     /// stream's configuration and description.
     async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, api::Info), OpenError> {
@@ -165,6 +198,9 @@ impl Nats {
         let _permit = permit.expect("the semaphore is never closed");
         let age = spec.age.unwrap_or_default();
         let mut config = StreamConfig::bucket(&spec.name, age, self.storage, usize::from(spec.replicas));
+        if spec.name.strip_suffix(EPOCHS.name).is_some_and(|prefix| prefix.ends_with('_')) {
+            config.subjects = vec![subject_of_epochs(&spec.name)];
+        }
         config.max_bytes = self.max_bytes(&spec.name).unwrap_or(config.max_bytes);
         self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await
     }
@@ -188,8 +224,17 @@ fn refused_bucket(bucket: &str, refusal: &Lasting) -> OpenError {
     BadArgument::new("bucket", bucket, refusal.to_string()).into()
 }
 
-fn stream_of(bucket: &str) -> String {
+/// The subject of a bucket `epochs`. Its keys have one segment, so no process of an older lease protocol can write a counter.
+pub(crate) fn subject_of_epochs(bucket: &str) -> String {
+    format!("$KV.{bucket}.*")
+}
+
+pub(crate) fn stream_of(bucket: &str) -> String {
     format!("KV_{bucket}")
+}
+
+fn age_of(config: &StreamConfig) -> Option<Duration> {
+    (!config.max_age.is_zero()).then_some(config.max_age)
 }
 
 fn stream_state(info: &api::Info) -> StreamState {
@@ -225,31 +270,14 @@ impl Store for Nats {
         let (mut config, info) = self.open_or_create_stream(spec).await?;
         check_stream(&spec.name, &config, self.storage)?;
         self.raise_size(&spec.name, &mut config).await?;
-        let age = |config: &StreamConfig| (!config.max_age.is_zero()).then_some(config.max_age);
-        if let Some(raised) = spec.check_existing(config.replicas, age(&config))? {
+        if let Some(raised) = spec.check_existing(config.replicas, age_of(&config))? {
             tracing::info!(bucket = spec.name, from = ?config.max_age, to = ?raised, "bucket_age_raised");
             change_age(&mut config, raised, info.ts);
             let by = self.jetstream.deadline();
             self.jetstream.update_stream(&config, by).await.map_err(|u| u.during("raise age", &*spec.name))?;
             (config, _) = self.open_or_create_stream(spec).await?;
         }
-        let mut notes = Notes::new(self.jetstream.env());
-        notes.distance = self.jetstream.distance().clone();
-        notes.set_records(info.messages);
-        notes.set_ages(info.ages(), info.last_seq);
-        Ok(NatsBucket {
-            jetstream: self.jetstream.clone(),
-            name: spec.name.as_str().into(),
-            stream: stream_of(&spec.name).into(),
-            prefix: format!("$KV.{}.", spec.name).into(),
-            age: age(&config),
-            replicas: u8::try_from(config.replicas).unwrap_or(u8::MAX),
-            keeps_one_revision: config.max_msgs_per_subject == 1,
-            reads_by_sequence: config.max_msgs_per_subject == 1 && config.allow_direct,
-            notes: Arc::new(notes),
-            is_checking_rollback: Arc::default(),
-            size: Arc::default(),
-        })
+        Ok(self.bucket(&spec.name, &config, &info))
     }
 }
 
@@ -286,6 +314,7 @@ pub struct NatsBucket {
     /// Whether a request is checking if the stream went back to an older copy.
     is_checking_rollback: Arc<AtomicBool>,
     size: Arc<parking_lot::Mutex<Option<BucketSize>>>,
+    loss: Arc<LossWatch>,
 }
 
 impl NatsBucket {
@@ -343,6 +372,7 @@ impl NatsBucket {
             match self.jetstream.info_page(&self.stream, page, work, by.min(self.try_deadline(by) + work)).await {
                 Err(unknown) if self.should_retry(&unknown, by).await => {}
                 Ok(Some(info)) => {
+                    self.loss.note_found();
                     self.notes.set_records(info.messages);
                     let leader = if let api::Leadership::Led(leader) = &info.leadership { &**leader } else { "" };
                     self.notes.lineage.lock().record_description(info.created, leader, info.last_seq);
@@ -380,7 +410,7 @@ impl NatsBucket {
 
     /// The stream was opened and is now not found: it was deleted, or the reply is stale.
     fn stream_not_found(&self, op: &'static str) -> Unknown {
-        self.unknown(op, STREAM_NOT_FOUND)
+        self.name_loss(self.unknown(op, STREAM_NOT_FOUND))
     }
 
     /// The key of a subject; `None` for a key of another writer's format.
@@ -431,7 +461,7 @@ impl Bucket for NatsBucket {
             match self.jetstream.last(&self.stream, &subject, at_least, self.try_deadline(by)).await {
                 // After the stream went back to an older copy, `at_least` no longer applies.
                 Err(unknown) if self.should_retry(&unknown, by).await && self.jetstream.restarts() == restarts => {}
-                answer => break answer?,
+                answer => break answer.map_err(|unknown| self.name_loss(unknown))?,
             }
         };
         Ok(stored.map(|stored| {
@@ -467,8 +497,13 @@ impl Bucket for NatsBucket {
         };
         let write = jetstream::Write { expect, attempt, tombstone, ttl_s: None };
         let known = self.jetstream.mark(&self.stream);
-        Ok(match self.jetstream.put(&self.subject(key.as_str()), write, value, by).await? {
+        let put = match self.jetstream.put(&self.subject(key.as_str()), write, value, by).await {
+            Err(Error::Unknown(unknown)) => return Err(self.name_loss(unknown).into()),
+            answer => answer?,
+        };
+        Ok(match put {
             api::Put::Stored { revision, duplicate } => {
+                self.loss.note_found();
                 if revision <= known.seq() && !duplicate {
                     self.jetstream.went_back(&self.stream, known.seq(), revision);
                     self.notes.lineage.lock().record_loss(known);
@@ -513,13 +548,14 @@ impl Bucket for NatsBucket {
     }
 
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<NatsPass, Unknown> {
-        let pass = self.jetstream.pass(&self.stream, &self.subject(filter.as_str()), values, by).await?;
+        let pass = self.jetstream.pass(&self.stream, &self.subject(filter.as_str()), values, by).await;
+        let pass = pass.map_err(|unknown| self.name_loss(unknown))?;
         Ok(NatsPass { bucket: self.clone(), pass })
     }
 
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
         let subjects: Vec<Subject> = names.iter().map(|name| self.subject(name)).collect();
-        match self.jetstream.last_many(&self.stream, &subjects, by).await? {
+        match self.jetstream.last_many(&self.stream, &subjects, by).await.map_err(|unknown| self.name_loss(unknown))? {
             BatchGet::TooMuch => Ok(Copy::TooMuch),
             BatchGet::Snapshot(snapshot) => {
                 let held = snapshot.records.into_iter().filter_map(|record| self.entry(record));
@@ -561,6 +597,25 @@ impl Bucket for NatsBucket {
         let info = self.info(None, by).await?;
         let info = info.ok_or_else(|| self.stream_not_found("info"))?;
         Ok(stream_state(&info))
+    }
+
+    async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
+        const OP: &str = "info";
+        let server = self.jetstream.client().server_info();
+        let info = self.info(None, by).await?.ok_or_else(|| self.stream_not_found(OP))?;
+        let leader = info.leader().unwrap_or_default().to_owned();
+        let since = if let Some(since) = info.leader_since() {
+            Some(since.to_string())
+        } else if info.replicas().map_err(|garbage| self.unknown(OP, garbage.into()))?.len() > 1 {
+            return Err(self.unknown(OP, Cause::Leaderless));
+        } else if server.server_id != self.jetstream.client().server_info().server_id {
+            // The reply may come from either process.
+            return Err(self.unknown(OP, Cause::Disconnected));
+        } else {
+            // A single replica has no election. Its server draws a new id at each start.
+            (server.server_name == leader).then_some(server.server_id)
+        };
+        Ok(TermState { term: Term { created: info.created, leader, since }, stream: stream_state(&info) })
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {

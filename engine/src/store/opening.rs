@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use coordproto::answer::{BadArgument, Unknown};
+use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::api::requests::{Discard, Retention as Removal, Storage, StreamConfig};
 use coordproto::slot::{Age, Difference, LEDGER, LEDGER_RETENTION, Retention, Slot, broken_rule};
 
@@ -118,12 +118,33 @@ pub enum OpenError {
         /// The bucket.
         bucket: String,
     },
+    /// The store needs an upgrade, and a process of an earlier release still uses it.
+    #[error("{owner} runs an earlier release, and holds {lease}: stop it, so that the store can be upgraded")]
+    OlderProcess {
+        /// One of its live leases.
+        lease: String,
+        /// The owner of that lease.
+        owner: String,
+    },
+}
+
+impl From<Error> for OpenError {
+    fn from(error: Error) -> OpenError {
+        match error {
+            Error::BadArgument(error) => error.into(),
+            Error::Unknown(unknown) => unknown.into(),
+        }
+    }
 }
 
 impl OpenError {
-    /// Whether a retry may succeed without any other change: the store gave no trustworthy answer.
+    /// Whether a retry may succeed without any other change: the store gave no trustworthy answer, or an older process may
+    /// have stopped by then.
     pub fn is_retriable(&self) -> bool {
-        matches!(self, OpenError::Unknown(_))
+        match self {
+            OpenError::Unknown(unknown) => !unknown.cause.is_final(),
+            other => matches!(other, OpenError::OlderProcess { .. }),
+        }
     }
 }
 

@@ -10,6 +10,7 @@ use coordproto::answer::{Error, Unknown};
 use coordproto::api::ages::Ages;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
+use coordproto::record::token_base::TermState;
 use coordproto::slot::Slot;
 use engine::broadcast::Broadcast;
 use engine::bursts::Bursts;
@@ -177,6 +178,7 @@ forward_bucket! {
         fn paged_index(filter: &Filter; by: Instant) -> Result<Index, Unknown>;
         fn drain(; by: Instant) -> Result<FullScan, Unknown>;
         fn standing(; by: Instant) -> Result<StreamState, Unknown>;
+        fn term(; by: Instant) -> Result<TermState, Unknown>;
         fn head(; by: Instant) -> Result<Option<Head>, Unknown>;
         fn tail(filter: &Filter; after: u64, most: usize, by: Instant) -> Result<Tail, Unknown>;
         fn page_after(; after: u64, most: usize, by: Instant) -> Result<Tail, Unknown>;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
+use coordproto::record::token_base::TermState;
 use engine::env::{Env, Instant};
 use engine::store::{Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, Store, Values, Write};
 
@@ -145,6 +146,11 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
         let _call = self.hooks.call();
         self.below.standing(by).await
+    }
+
+    async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
+        let _call = self.hooks.call();
+        self.below.term(by).await
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {

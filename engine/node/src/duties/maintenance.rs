@@ -71,9 +71,6 @@ pub(crate) async fn tick(parts: &Parts) {
         Ok(deleted) => tracing::warn!(deleted, limit = CONVERSATIONS_MAX, "conversations_above_limit"),
         Err(error) => tracing::warn!(%error, "conversations_not_maintained"),
     }
-    if let Err(error) = on!(plane, store => Box::pin(super::departed::forget(store)).await) {
-        tracing::warn!(%error, "counters_not_maintained");
-    }
     if let Err(error) = inboxes(parts).await {
         tracing::warn!(%error, "inboxes_not_maintained");
     }

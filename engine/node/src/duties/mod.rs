@@ -3,7 +3,6 @@
 //! `maintenance.rs` is an example. Uses `crate::plane::duty`. Tests: named in each module.
 
 pub(crate) mod backups;
-mod departed;
 pub(crate) mod expiry;
 pub(crate) mod gauges;
 pub mod ingress;

@@ -13,7 +13,7 @@ use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use coordproto::answer;
-use coordproto::backup::{Cursor, Keys, Manifest, Restored, floor};
+use coordproto::backup::{Cursor, Keys, Manifest, Restored};
 
 use super::Api;
 use super::auth::{Copier, Operator};
@@ -171,7 +171,7 @@ pub(super) async fn finish(
 
 /// The fencing token of an acquire, as an extension of its response.
 #[derive(Clone)]
-pub(super) struct GrantedToken(pub(super) u64);
+pub(super) struct GrantedLease;
 
 /// Refuses writes during a restore, and confirms none that a restore may replace.
 pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
@@ -194,9 +194,9 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
         Err(error) => return ApiError::from(error).into_response(),
     };
     let response = next.run(request).await;
-    // Such a token was issued before any lift. A restore keeps its lease, and later tokens are above the floor.
-    let precedes_lift = response.extensions().get().is_some_and(|GrantedToken(token)| floor::token_at(*token) == 0);
-    if precedes_lift || !response.status().is_success() {
+    // A restore keeps every lease, and raises the tokens only for later ones.
+    let is_grant = response.extensions().get::<GrantedLease>().is_some();
+    if is_grant || !response.status().is_success() {
         return response;
     }
     match admitted.stands(&plane).await {

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::auth::{Coordinator, Observer};
-use super::backup::GrantedToken;
+use super::backup::GrantedLease;
 use super::doubt::{Failure, bounded};
 use super::extract::{self, JsonBody, Warnings};
 use super::lease_reads::Change;
@@ -103,7 +103,7 @@ pub(super) async fn acquire(
     let terms = Terms { holder: holder.as_deref().unwrap_or(&caller), secret: &secret, ttl, value: value.as_deref() };
     let acquired = leases.acquire(&name, &terms, arrived + wait.min(WAIT_MAX), || api.is_draining());
     let reply = match bounded(&api, true, Box::pin(acquired)).await? {
-        Ok(grant) => (Extension(GrantedToken(grant.epoch)), held(&name, &grant, secret, arrived)).into_response(),
+        Ok(grant) => (Extension(GrantedLease), held(&name, &grant, secret, arrived)).into_response(),
         Err(occupant) => refused("held", &name, &occupant),
     };
     Ok((warnings, reply).into_response())

@@ -293,7 +293,6 @@ mod tests {
             epoch: 1,
             deadline: Timestamp::UNIX_EPOCH,
             protocol: 3,
-            preferred: None,
             meta: Some(json!({STARTED_AT: Timestamp::from_second(started_at).unwrap()})),
             acquired_at: None,
             revision: 1,

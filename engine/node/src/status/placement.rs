@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use coordproto::lease::oldest_beside;
 use coordproto::placement::{Node, obstacle, unplaceable};
 use coordproto::presence::Presence;
 use engine::lease::LeaseView;
@@ -33,14 +32,10 @@ pub(crate) async fn read(sources: Sources<'_>, seat: &str) -> Result<Option<Seat
             tokio::try_join!(store.list("node"), store.holder(&lease), Box::pin(records))?;
         (present, holder, pause, brake, waiting)
     });
-    // A node claims no seat while a lease protocol is in use that closes its gate.
-    let oldest = present.iter().min_by_key(|lease| lease.protocol);
     let eligibility = |lease: &LeaseView| {
         let id = bare(lease);
         let node = Presence::read(lease.meta.as_ref()).placement();
         let obstacle = obstacle(&role.placement, &id, &node).map(|obstacle| obstacle.to_string());
-        let blocked = oldest.filter(|oldest| oldest.protocol < oldest_beside(lease.protocol));
-        let obstacle = obstacle.or_else(|| Some(format!("it waits for the upgrade of {}", bare(blocked?))));
         let may_hold = obstacle.is_none();
         Eligibility { node: id, may_hold, why: obstacle.unwrap_or_else(|| "its placement allows it".to_owned()) }
     };

@@ -11,13 +11,13 @@ use crate::backoff::Backoff;
 use crate::coordination::keeper::Lease;
 use crate::coordination::{Acquire, Error, Request};
 use crate::env::Instant;
-use crate::lease::{LeaseState, Refusal};
+use crate::lease::LeaseState;
 use crate::store::Store;
 
 use super::sweep::SWEEP_EVERY;
 use super::{BackgroundResult, Balancer, Ended, HeldSeat, Workload};
 
-/// How many claims a pass begins with. Each granted claim allows one more, so a closed gate or an outage costs few requests.
+/// How many claims a pass begins with. Each granted claim allows one more, so an outage costs few requests.
 const CLAIMS_MIN: usize = 8;
 
 /// The most claims under way: of one node, and of all nodes together.
@@ -34,8 +34,6 @@ pub(super) struct Claims {
     pub(super) under_way: BTreeMap<String, u64>,
     /// The offered seats that are claimed next.
     queue: VecDeque<String>,
-    /// Whether no look ahead has begun for them.
-    is_unread: bool,
     /// The number of the last claim.
     last: u64,
     /// The granted claims since the balancer last had no room.
@@ -97,18 +95,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 self.reports.returned.push(seat);
             }
         }
-        self.claims.is_unread = true;
         self.advance();
-    }
-
-    /// Reads the records of the offer's other seats together, once.
-    fn look_ahead(&mut self) {
-        if std::mem::take(&mut self.claims.is_unread) && self.claims.queue.len() >= 2 * CLAIMS_MIN {
-            let fleet = self.fleet.clone();
-            let names = Vec::from_iter(self.claims.queue.iter().map(|seat| format!("seat:{seat}")));
-            self.background
-                .push(Box::pin(async move { BackgroundResult::LookedAhead(fleet.look_ahead(&names).await) }));
-        }
     }
 
     /// Returns the seats that are not claimed yet, because the shares have changed.
@@ -156,8 +143,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         for seat in &seats {
             self.claims.last += 1;
             self.claims.under_way.insert(seat.clone(), self.claims.last);
-            let preferred = Some(self.fleet.node().to_owned());
-            requests.push(Request { ttl: self.fleet.lease_ttl(), preferred, ..Request::new(format!("seat:{seat}")) });
+            requests.push(Request { ttl: self.fleet.lease_ttl(), ..Request::new(format!("seat:{seat}")) });
         }
         let fleet = self.fleet.clone();
         let sender = self.answers.sender.clone();
@@ -176,15 +162,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         match answer {
             Ok(Acquire::Held(lease)) => {
                 self.claims.granted += 1;
-                // Fresh seats need no read at all.
-                if lease.token() > 1 {
-                    self.look_ahead();
-                }
                 self.start(handle, number, lease);
-            }
-            Ok(Acquire::Refused(refusal @ Refusal::OlderProtocol { .. })) => {
-                tracing::warn!(%refusal, "seat_claims_blocked_by_older_protocol");
-                self.halt(handle);
             }
             Ok(Acquire::Refused(_)) => self.claims.has_missed = true,
             Err(error) => {
@@ -206,12 +184,14 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     fn start(&mut self, handle: String, number: u64, lease: Lease<S>) {
         let (state, ended) = self.workload.start(&handle, lease, self.releases.clone(), self.is_leaving);
         self.resting.remove(&handle);
+        self.hints.note_change(self.env.now());
         self.seats.insert(handle.clone(), HeldSeat { number, state });
         self.background.push(Box::pin(async move { BackgroundResult::Ended { seat: handle, ended: ended.await } }));
     }
 
     pub(super) fn ended(&mut self, handle: String, ended: Ended) {
         self.seats.remove(&handle);
+        self.hints.note_change(self.env.now());
         match ended {
             // If it is within the share, it comes back to this node.
             Ended::Released => self.released(handle),

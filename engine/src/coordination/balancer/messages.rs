@@ -2,13 +2,14 @@
 //!
 //! Uses the fleet's broadcast. Tests: `engine/node/src/seats/tests/placers.rs`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 
 use crate::broadcast::{Broadcast, Listener, Message as Received};
 use crate::env::Env;
 use coordproto::company::Placement;
+use coordproto::lease::KnownVersion;
 use coordproto::placement::Node;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +39,9 @@ pub(super) enum Message {
     Offer(Offer),
 }
 
+/// Released versions by seat. The claim of such a seat needs no read.
+pub(super) type KnownReleases = BTreeMap<String, KnownVersion>;
+
 /// What has changed on a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
@@ -46,6 +50,9 @@ pub(super) struct Report {
     pub(super) epoch: u64,
     /// The seats that it has released, or was offered and has not claimed.
     pub(super) returned: Vec<String>,
+    /// The releases of those seats, as far as it knows them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) releases: KnownReleases,
     /// `None` while it works on an offer.
     pub(super) demand: Option<Demand>,
 }
@@ -69,6 +76,9 @@ pub(super) struct Offer {
     pub(super) placer: String,
     pub(super) number: u64,
     pub(super) seats: Vec<String>,
+    /// The releases of those seats, as far as the placer knows them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) releases: KnownReleases,
     /// Whether the placer has the catalog of the report, and can read the store.
     pub(super) is_ready: bool,
 }

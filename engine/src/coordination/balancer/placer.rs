@@ -12,6 +12,7 @@ use coordproto::record::lease::node_of;
 use crate::backoff::Backoff;
 use crate::coordination::{Coordination, Error};
 use crate::env::Instant;
+use crate::lease::LeaseView;
 use crate::store::Store;
 
 use super::map::{Map, Place};
@@ -116,7 +117,8 @@ impl Placer {
 }
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
-    pub(super) fn take_report(&mut self, Report { node, epoch, returned, demand }: Report) {
+    pub(super) fn take_report(&mut self, Report { node, epoch, returned, releases, demand }: Report) {
+        self.note_releases(releases);
         let now = self.env.now();
         let placer = &mut self.placer;
         placer.note(&node, &returned, false);
@@ -186,11 +188,18 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if seats.is_empty() {
             return;
         }
-        let offer = Offer { placer: self.fleet.node().to_owned(), number: env.random(), seats, is_ready: true };
+        let offer = Offer {
+            placer: self.fleet.node().to_owned(),
+            number: env.random(),
+            seats,
+            is_ready: true,
+            ..Offer::default()
+        };
         client.demand.room = Vec::new();
         client.offer = Some((offer.clone(), env.now()));
         self.placer.note(node, &offer.seats, true);
-        self.send_to(node, Message::Offer(offer));
+        let releases = self.pass_on_releases(&offer.seats);
+        self.send_to(node, Message::Offer(Offer { releases, ..offer }));
     }
 
     fn is_listing_due(&self) -> bool {
@@ -256,19 +265,22 @@ async fn read_places<S: Store>(
     fleet: &Coordination<S>,
     unhinted: Option<&Groups>,
 ) -> Result<HashMap<String, Place>, Error> {
-    let place = |name: &str, node: String, is_held: bool| {
-        Some((name.strip_prefix("seat:")?.to_owned(), Place { node, is_held }))
+    let place_of = |lease: LeaseView| {
+        let seat = lease.resource.name().strip_prefix("seat:")?.to_owned();
+        Some((seat, Place { node: node_of(&lease.owner).to_owned(), is_held: true }))
     };
-    let leases = fleet.list("seat").await?;
-    let mut places: HashMap<_, _> = leases
-        .into_iter()
-        .filter_map(|lease| place(lease.resource.name(), node_of(&lease.owner).to_owned(), true))
-        .collect();
+    let mut places: HashMap<_, _> = fleet.list("seat").await?.into_iter().filter_map(place_of).collect();
     let Some(groups) = unhinted else { return Ok(places) };
-    let free = groups.catalog.seats().map(|(seat, _)| seat).filter(|seat| !places.contains_key(*seat));
-    let free: Vec<String> = free.map(|seat| format!("seat:{seat}")).collect();
-    match fleet.hints_of(&free).await {
-        Ok(hints) => places.extend(hints.into_iter().filter_map(|(name, node)| place(&name, node, false))),
+    let seats = Vec::from_iter(groups.catalog.seats().map(|(seat, _)| seat));
+    if seats.iter().all(|seat| places.contains_key(*seat)) {
+        return Ok(places);
+    }
+    match fleet.0.leases.hints(&seats).await {
+        Ok(hints) => {
+            for (seat, node) in hints {
+                places.entry(seat.to_owned()).or_insert(Place { node, is_held: false });
+            }
+        }
         // Without hints the seats may go to other nodes than before.
         Err(error) => tracing::debug!(%error, "placement_hints_unread"),
     }

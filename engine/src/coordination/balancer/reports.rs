@@ -10,7 +10,7 @@ use crate::env::Instant;
 use crate::store::Store;
 use coordproto::placement::{Node, SEATS, obstacle};
 
-use super::messages::{Demand, LIST_MAX, Message, Offer, Report};
+use super::messages::{Demand, KnownReleases, LIST_MAX, Message, Offer, Report};
 use super::{Balancer, Workload};
 
 /// The least time between two reports of released seats.
@@ -95,7 +95,28 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         for left in (0..parts.len().max(1)).rev() {
             let returned = parts.next().unwrap_or_default().to_vec();
             let demand = demand.take_if(|_| left == 0);
-            self.send_to(&placer, Message::Report(Report { returned, demand, ..self.empty_report() }));
+            let releases = self.pass_on_releases(&returned);
+            self.send_to(&placer, Message::Report(Report { returned, releases, demand, ..self.empty_report() }));
+        }
+    }
+
+    /// Takes what this process knows about the releases of these seats, for a message to the next one.
+    pub(super) fn pass_on_releases(&self, seats: &[String]) -> KnownReleases {
+        let leases = &self.fleet.0.leases;
+        let release_of = |seat: &String| {
+            let resource = leases.resource(&format!("seat:{seat}")).ok()?;
+            Some((seat.clone(), leases.take_known_release(&resource)?))
+        };
+        seats.iter().filter_map(release_of).collect()
+    }
+
+    /// Remembers the releases in a message.
+    pub(super) fn note_releases(&self, releases: KnownReleases) {
+        let leases = &self.fleet.0.leases;
+        for (seat, release) in releases {
+            if let Ok(resource) = leases.resource(&format!("seat:{seat}")) {
+                leases.expect_release(&resource, release);
+            }
         }
     }
 
@@ -128,7 +149,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.nodes.iter().any(|(id, node)| id != self.fleet.node() && obstacle(placement, id, node).is_none())
     }
 
-    pub(super) fn take_offer(&mut self, Offer { placer, number, seats, is_ready }: Offer) {
+    pub(super) fn take_offer(&mut self, Offer { placer, number, seats, releases, is_ready }: Offer) {
+        self.note_releases(releases);
         let now = self.env.now();
         let reports = &mut self.reports;
         if placer == reports.placer {

@@ -14,6 +14,7 @@ use super::shard::{Grants, Shard};
 use crate::coordination::balancer::{self, Balancer};
 use crate::coordination::keeper::Lease;
 use crate::coordination::{Acquire, Coordination};
+use crate::lease::retire_older_group;
 use crate::store::Store;
 use crate::tasks;
 
@@ -35,12 +36,13 @@ enum Membership {
 
 /// Holds this process's share until the sender of `names` is dropped, and then gives it back.
 pub(super) async fn run<S: Store>(
+    name: String,
     group: Coordination<S>,
     mut names: watch::Receiver<Arc<ShardNames>>,
     to_program: mpsc::UnboundedSender<Shard>,
 ) {
     let membership = watch::Sender::new(Membership::Joining);
-    let presence = tasks::spawn(Box::pin(stay_present(group.clone(), membership.clone())));
+    let presence = tasks::spawn(Box::pin(stay_present(name, group.clone(), membership.clone())));
     // A process without a presence may share its name with another, and would take that one's messages for its own.
     let has_joined = tokio::select! {
         () = reached(&membership, Membership::Joined) => true,
@@ -84,8 +86,12 @@ fn about(is_leaving: bool) -> Presence {
 }
 
 /// Keeps the process in the group's list of members, until it has left.
-async fn stay_present<S: Store>(group: Coordination<S>, membership: watch::Sender<Membership>) {
+async fn stay_present<S: Store>(name: String, group: Coordination<S>, membership: watch::Sender<Membership>) {
     let env = group.env();
+    tokio::select! {
+        () = await_older_members(&name, &group) => {}
+        () = reached(&membership, Membership::Left) => return,
+    }
     loop {
         let presence = tokio::select! {
             presence = announce(&group, &membership) => presence,
@@ -114,6 +120,25 @@ async fn stay_present<S: Store>(group: Coordination<S>, membership: watch::Sende
             () = presence.lost() => tracing::warn!(member = group.node(), "shard_membership_lost"),
             () = show_leaving => unreachable!("it never ends"),
         }
+    }
+}
+
+/// Waits until no process of an earlier release holds a shard of the group. Those keep their leases in other buckets.
+async fn await_older_members<S: Store>(name: &str, group: &Coordination<S>) {
+    let Some(connection) = group.0.store.connection() else { return };
+    let env = group.env();
+    let mut warn_at = env.now();
+    loop {
+        match Box::pin(retire_older_group(connection, &group.0.settings.prefix, name)).await {
+            Ok(None) => return,
+            Ok(Some(owner)) if env.now() >= warn_at => {
+                tracing::warn!(group = name, owner, "upgrade_waits_for_older_process");
+                warn_at = env.now() + group.lease_ttl();
+            }
+            Ok(Some(_)) => {}
+            Err(error) => tracing::debug!(%error, "shard_membership_unknown"),
+        }
+        env.sleep(RETRY_INTERVAL).await;
     }
 }
 

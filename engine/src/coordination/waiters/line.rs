@@ -6,11 +6,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::waiters::{Notice, Tenure};
+use coordproto::lease::KnownVersion;
+use coordproto::waiters::Notice;
 use tokio::sync::{Notify, oneshot};
 
 use crate::env::Instant;
-use crate::lease::Handover;
+use crate::lease::{Grant, Handover};
 
 /// For how long after a request its repeat gets the same place.
 const PLACE_KEPT_FOR: Duration = Duration::from_secs(5);
@@ -41,20 +42,20 @@ pub(super) struct Line {
     pub(super) own_holders: usize,
     /// The step of a release that no waiter of this node has acted on, with its fencing token.
     release: Option<(Cue, u64)>,
-    /// The tenure that the first waiter can replace, and when it said so.
-    prepared: Option<(Tenure, Instant)>,
+    /// The last write of a client's tenure through this node. Its release offers that without a read.
+    last_grant: Option<Grant>,
     /// The fencing token of the last tenure that was offered or released.
     ended: u64,
-    /// The tenure that this node has offered, and the release that waits for the answer.
-    offer: Option<(Tenure, oneshot::Sender<Handover>)>,
+    /// The token of the tenure that this node has offered, and the release that waits for the answer.
+    offer: Option<(u64, oneshot::Sender<Handover>)>,
 }
 
 /// Why the first waiter acts.
 pub(super) enum Cue {
     /// Its pause is over.
     Due,
-    Offered(Tenure),
-    Released,
+    Offered(KnownVersion),
+    Released(Option<KnownVersion>),
 }
 
 impl Line {
@@ -76,7 +77,17 @@ impl Line {
             self.held_until = Some(now + time);
         }
         self.used = Some(now);
-        self.prepared.take_if(|(tenure, _)| tenure.token == token);
+    }
+
+    pub(super) fn note_grant(&mut self, grant: &Grant) {
+        if grant.epoch >= self.granted && grant.epoch != self.ended {
+            self.last_grant = Some(grant.clone());
+        }
+    }
+
+    /// The last write of this tenure through this node, while its holder may still work.
+    pub(super) fn take_grant(&mut self, is_meant: impl Fn(&Grant) -> bool, now: Instant) -> Option<Grant> {
+        self.last_grant.take_if(|grant| is_meant(grant) && now < grant.sent + grant.lasts)
     }
 
     pub(super) fn has_waiters(&self) -> bool {
@@ -139,37 +150,27 @@ impl Line {
         self.release.take().filter(|(_, token)| *token >= self.granted).map(|(cue, _)| cue)
     }
 
-    /// Begins an offer, if a waiter has prepared for the tenure that `is_released` accepts at the time of that notice.
-    pub(super) fn offer(
-        &mut self,
-        is_released: impl Fn(&Tenure, Instant) -> bool,
-    ) -> Option<(Tenure, oneshot::Receiver<Handover>)> {
-        let has_waiters = self.has_waiters();
-        let ended = self.ended;
-        let granted = self.granted;
-        let (tenure, _) = self.prepared.take_if(|(tenure, heard)| {
-            has_waiters && tenure.token != ended && tenure.token >= granted && is_released(tenure, *heard)
-        })?;
+    /// Begins an offer of the tenure with this token, if a request waits and the tenure is not known to be over.
+    pub(super) fn offer(&mut self, token: u64) -> Option<oneshot::Receiver<Handover>> {
+        if !self.has_waiters() || token == self.ended || token < self.granted {
+            return None;
+        }
         let (answer, answered) = oneshot::channel();
-        self.ended = tenure.token;
-        self.offer = Some((tenure.clone(), answer));
-        Some((tenure, answered))
+        self.ended = token;
+        self.offer = Some((token, answer));
+        Some(answered)
     }
 
     fn end(&mut self, token: u64, handover: Handover) {
         self.ended = token;
-        self.prepared.take_if(|(tenure, _)| tenure.token == token);
-        self.answer(handover, |offered| offered.token == token);
-    }
-
-    fn answer(&mut self, handover: Handover, is_meant: impl Fn(&Tenure) -> bool) {
-        if let Some((_, answer)) = self.offer.take_if(|(offered, _)| is_meant(offered)) {
+        self.last_grant.take_if(|grant| grant.epoch == token);
+        if let Some((_, answer)) = self.offer.take_if(|(offered, _)| *offered == token) {
             let _too_late = answer.send(handover);
         }
     }
 
     /// Returns whether to answer with this node's place. One node answers, however many wait.
-    pub(super) fn hear(&mut self, notice: Notice, now: Instant) -> bool {
+    pub(super) fn hear(&mut self, notice: Notice) -> bool {
         match notice {
             Notice::Waiting { node, since, granted } if node != self.node => {
                 let is_first = |line: &Line| line.others.first().is_some_and(|(_, first)| *first == node);
@@ -185,27 +186,22 @@ impl Line {
             }
             // The releasing client may ask again at once, so its node must know that others wait.
             Notice::Releasing(token) => {
-                self.prepared.take_if(|(tenure, _)| tenure.token == token);
+                self.last_grant.take_if(|grant| grant.epoch == token);
                 return self.first_own().is_some_and(|since| self.is_first(since));
             }
-            Notice::Prepared(tenure) => {
-                self.answer(Handover::Overtaken, |offered| {
-                    offered.token == tenure.token && offered.revision < tenure.revision
-                });
-                self.prepared = Some((tenure, now));
-            }
-            Notice::Offered(tenure) => {
-                self.ended = tenure.token;
+            Notice::Offered(offer) => {
+                self.ended = offer.token;
                 // A late notice must not hide a later step.
-                if self.release.as_ref().is_none_or(|(_, last)| *last < tenure.token) {
-                    self.release = Some((Cue::Offered(tenure), self.ended));
+                if self.release.as_ref().is_none_or(|(_, last)| *last < offer.token) {
+                    self.release = Some((Cue::Offered(offer), self.ended));
                 }
             }
             Notice::Replaced(token) => self.end(token, Handover::Stored),
-            Notice::Released(token) => {
+            Notice::Declined(token) => self.end(token, Handover::Overtaken),
+            Notice::Released(token, release) => {
                 self.end(token, Handover::Overtaken);
                 if self.release.as_ref().is_none_or(|(_, last)| *last <= token) {
-                    self.release = Some((Cue::Released, token));
+                    self.release = Some((Cue::Released(release), token));
                 }
             }
             _ => {}

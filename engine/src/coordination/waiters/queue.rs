@@ -9,7 +9,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::waiters::{Notice, Tenure};
+use coordproto::lease::KnownVersion;
+use coordproto::waiters::Notice;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
@@ -22,7 +23,7 @@ use crate::broadcast::{Broadcast, Listener};
 use crate::clocks::Clocks;
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
-use crate::lease::{Handover, Successor};
+use crate::lease::{Grant, Handover};
 use crate::tasks::{self, Task};
 
 /// The first node loses its place after this silence. It repeats the place after each refused claim.
@@ -86,16 +87,6 @@ struct Queue {
     line: Mutex<Line>,
     /// Makes the queue's task send this node's place.
     announce: Notify,
-    /// Kept for the whole node, so that a request that comes again needs no new token.
-    prepared: Mutex<PreparedHandover>,
-}
-
-/// What a node's waiters have prepared for the handover of one lease.
-#[derive(Default)]
-pub(super) struct PreparedHandover {
-    pub(super) successor: Successor,
-    /// How often the connection had been lost before. A later loss may hide a restore, which outdates the token.
-    connection_losses: u64,
 }
 
 /// A request in a queue. Dropping it leaves the queue.
@@ -183,10 +174,29 @@ impl Queues {
         })
     }
 
-    /// Keeps an open queue listening while the holder may work, so that its release finds the first waiter.
-    pub(super) fn held_for(&self, name: &str, token: u64, time: Duration) {
+    /// Notes the end of a client's tenure.
+    pub(super) fn note_release(&self, name: &str, token: u64) {
         if let Some((queue, _)) = self.by_name.lock().get(name) {
-            queue.line.lock().held_for(token, time.min(HELD_MAX), self.peers.env.now());
+            queue.line.lock().held_for(token, Duration::ZERO, self.peers.env.now());
+        }
+    }
+
+    /// The last write of a client's live tenure through this process, if `is_meant` accepts it.
+    pub(super) fn take_grant(&self, name: &str, is_meant: impl Fn(&Grant) -> bool) -> Option<Grant> {
+        self.by_name.lock().get(name)?.0.line.lock().take_grant(is_meant, self.peers.env.now())
+    }
+
+    /// Whether a request is known to wait on any node. Unlike [`Queues::has_waiters`], it does not begin to listen.
+    pub(super) fn knows_waiters(&self, name: &str) -> bool {
+        self.by_name.lock().get(name).is_some_and(|(queue, _)| queue.line.lock().has_waiters())
+    }
+
+    /// Keeps an open queue listening while a client may work, so that its release finds the first waiter.
+    pub(super) fn note_grant(&self, name: &str, grant: &Grant) {
+        if let Some((queue, _)) = self.by_name.lock().get(name) {
+            let mut line = queue.line.lock();
+            line.held_for(grant.epoch, grant.lasts.min(HELD_MAX), self.peers.env.now());
+            line.note_grant(grant);
         }
     }
 
@@ -200,24 +210,17 @@ impl Queues {
         Some(Listening { queue: queue.clone(), env: self.peers.env.clone() })
     }
 
-    /// The tenure that `is_released` accepts, if a waiter has prepared for it. The future offers it to that waiter.
-    pub(super) fn offer(
-        &self,
-        name: &str,
-        is_released: impl Fn(&Tenure) -> bool,
-    ) -> Option<(Tenure, impl Future<Output = Handover>)> {
+    /// A future that offers this version of a tenure to the first waiter. `None` if no request is known to wait.
+    pub(super) fn offer(&self, name: &str, version: KnownVersion) -> Option<impl Future<Output = Handover>> {
         let env = &self.peers.env;
-        let queue = self.by_name.lock().get(name)?.0.clone();
-        let is_recent = |heard| env.now() < heard + self.peers.allow(SILENCE, 7);
-        let (tenure, answered) = queue.line.lock().offer(|tenure, heard| is_recent(heard) && is_released(tenure))?;
-        let notice = Notice::Offered(tenure.clone());
-        Some((tenure, async move {
-            self.tell(name, &notice).await;
+        let answered = self.by_name.lock().get(name)?.0.line.lock().offer(version.token)?;
+        Some(async move {
+            self.tell(name, &Notice::Offered(version)).await;
             match env.within(env.now() + self.peers.allow(OFFER_TIMEOUT, 4), answered).await {
                 Ok(Ok(handover)) => handover,
                 Ok(Err(_)) | Err(_) => Handover::Unknown,
             }
-        }))
+        })
     }
 
     /// Tells the waiters of all nodes. If the message is lost, the first waiter's next claim finds the release.
@@ -238,7 +241,7 @@ impl Queues {
 
     fn open(&self, name: &str) -> (Arc<Queue>, Task<()>) {
         let line = Mutex::new(Line::new(self.peers.owner.clone()));
-        let queue = Arc::new(Queue { line, announce: Notify::new(), prepared: Mutex::default() });
+        let queue = Arc::new(Queue { line, announce: Notify::new() });
         let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
         (queue, tasks::spawn(run))
     }
@@ -274,7 +277,7 @@ impl Queue {
                     peers.send(&subject, &notice).await;
                 }
                 Some(message) = listener.next() => {
-                    if serde_json::from_slice(&message.payload).is_ok_and(|notice| self.line.lock().hear(notice, env.now())) {
+                    if serde_json::from_slice(&message.payload).is_ok_and(|notice| self.line.lock().hear(notice)) {
                         self.announce.notify_one();
                     }
                 }
@@ -320,17 +323,6 @@ impl Waiter<'_> {
         }
     }
 
-    /// Takes what the node has prepared, for one claim.
-    pub(super) fn take_prepared(&self) -> PreparedHandover {
-        let prepared = std::mem::take(&mut *self.queue.prepared.lock());
-        let connection_losses = self.queues.peers.broadcast.losses();
-        if prepared.connection_losses == connection_losses {
-            prepared
-        } else {
-            PreparedHandover { successor: Successor::default(), connection_losses }
-        }
-    }
-
     /// Repeats this node's place during a claim, so that a busy node does not look dead.
     pub(super) async fn staying<T>(&self, mut claim: impl Future<Output = T> + Unpin) -> T {
         let env = &self.queues.peers.env;
@@ -344,9 +336,8 @@ impl Waiter<'_> {
         claim.await
     }
 
-    /// Keeps this node's place after a refused claim, and what it has prepared.
-    pub(super) fn stay(&self, prepared: PreparedHandover) {
-        *self.queue.prepared.lock() = prepared;
+    /// Keeps this node's place after a refused claim.
+    pub(super) fn stay(&self) {
         self.queue.announce.notify_one();
     }
 

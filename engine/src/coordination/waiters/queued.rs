@@ -7,7 +7,7 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
-use coordproto::waiters::{Notice, Tenure};
+use coordproto::waiters::Notice;
 use futures_util::FutureExt;
 
 use super::{Queues, WaitError, WaitLimits, WaitingRequest};
@@ -50,7 +50,7 @@ impl<S: Store> Queued<'_, S> {
             is_stopping,
         };
         let answer = wait.run().await?.claim.delegated(terms);
-        Ok(answer.inspect(|grant| self.queues().held_for(terms.resource.name(), grant.epoch, grant.lasts)))
+        Ok(answer.inspect(|grant| self.queues().note_grant(terms.resource.name(), grant)))
     }
 
     /// See [`Delegated::renew`](crate::lease::Delegated::renew).
@@ -64,7 +64,7 @@ impl<S: Store> Queued<'_, S> {
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Answer, Error> {
         let answer = self.0.delegated().renew(resource, token, is_holder).await?;
-        Ok(answer.inspect(|grant| self.queues().held_for(resource.name(), grant.epoch, grant.lasts)))
+        Ok(answer.inspect(|grant| self.queues().note_grant(resource.name(), grant)))
     }
 
     /// Releases a lease for its holder, and hands it to the first waiter.
@@ -78,20 +78,27 @@ impl<S: Store> Queued<'_, S> {
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Answer, Error> {
         let name = resource.name();
-        let is_released = |tenure: &Tenure| tenure.token == token && is_holder(&tenure.owner, tenure.ttl());
-        let answer = match self.queues().offer(name, is_released) {
+        let queues = self.queues();
+        let mut tenure = queues.take_grant(name, |grant| grant.epoch == token && is_holder(&grant.owner, grant.ttl));
+        if tenure.is_none() && queues.knows_waiters(name) {
+            // The client has got or renewed its lease through another node.
+            let read = self.0.delegated().last_grant(resource, token, &is_holder).await;
+            tenure = read.map_err(|error| error.during("release", name))?;
+        }
+        let offer = tenure.as_ref().and_then(|tenure| queues.offer(name, tenure.version));
+        let answer = match tenure.zip(offer) {
             Some((tenure, offer)) => {
                 let mut handover = Handover::Unknown;
                 let offer = offer.inspect(|answer| handover = *answer);
-                let answer = self.0.delegated().hand_over(resource, &tenure, offer).await?;
+                let answer = self.0.delegated().hand_over(resource, tenure, offer).await?;
                 if answer.is_ok() && handover != Handover::Stored {
-                    self.queues().tell(name, &Notice::Released(token)).await;
+                    self.tell_released(resource, token).await;
                 }
                 answer
             }
             None => self.write_release(resource, token, &is_holder).await?,
         };
-        Ok(answer.inspect(|_| self.queues().held_for(name, token, Duration::ZERO)))
+        Ok(answer.inspect(|_| queues.note_release(name, token)))
     }
 
     /// Releases a lease for any holder, which may still work.
@@ -112,9 +119,14 @@ impl<S: Store> Queued<'_, S> {
         self.queues().tell(resource.name(), &Notice::Releasing(token)).await;
         let answer = self.0.delegated().release(resource, token, is_holder).await?;
         if answer.is_ok() {
-            self.queues().tell(resource.name(), &Notice::Released(token)).await;
+            self.tell_released(resource, token).await;
         }
         Ok(answer)
+    }
+
+    async fn tell_released(&self, resource: &Resource, token: u64) {
+        let release = self.0.0.leases.known_release(resource);
+        self.queues().tell(resource.name(), &Notice::Released(token, release)).await;
     }
 }
 

@@ -3,7 +3,7 @@
 //! A broker pays for each time that it wakes up, so the claims leave in bursts, and share their socket writes. Each is
 //! still a claim of its own, with its own rounds, rollback and answer.
 //!
-//! Uses [`guess`](crate::lease::guess) to read the records of a burst together. Tests:
+//! Uses [`expected`](crate::lease::expected) to read the records of a burst together. Tests:
 //! `tests/src/cases/lease_many.rs`.
 
 use coordproto::answer::{Cause, Error, Unknown};
@@ -11,7 +11,7 @@ use coordproto::lease::LeaseRequest;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use super::{Claim, ClaimOptions};
+use super::{Claim, ClaimMode};
 use crate::lease::operation::Family;
 use crate::lease::{Lease, Leases};
 use crate::metrics::answers::Answer;
@@ -29,12 +29,12 @@ impl<S: Store> Leases<S> {
     /// It renews nothing, so a lease of the first burst is as old as the whole call when it returns. Dropping the future
     /// rolls back the claims under way, and leaves the granted leases to expire.
     pub async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, Error>> {
-        self.collect_claims(requests, |terms| self.claim_as(terms, ClaimOptions::OWN)).await
+        self.collect_claims(requests, |terms| self.claim_as(terms, ClaimMode::Own)).await
     }
 
     /// As [`Leases::claim_all`], with each answer that of [`Leases::claim_under`].
     pub async fn claim_all_under(&self, presence: &Lease, requests: &[LeaseRequest]) -> Vec<Result<Claim, Error>> {
-        self.collect_claims(requests, |terms| self.claim_under_as(presence, terms, ClaimOptions::OWN)).await
+        self.collect_claims(requests, |terms| self.claim_under(presence, terms)).await
     }
 
     async fn collect_claims<'a, F: Future<Output = Result<Claim, Error>>>(
@@ -58,7 +58,7 @@ impl<S: Store> Leases<S> {
         let mut places = 0..requests.len();
         let mut has_timed_out = false;
         for burst in requests.chunks(BURST) {
-            let _prefetched = self.inner.prefetch_for(burst).await;
+            self.inner.read_ahead(burst).await;
             let mut claims = FuturesUnordered::new();
             for (terms, place) in burst.iter().zip(&mut places) {
                 claims.push(claim(terms).map(move |answer| (place, answer)));

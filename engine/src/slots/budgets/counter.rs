@@ -15,7 +15,7 @@ use coordproto::answer::{Cause, Error, Landing, Unknown};
 use coordproto::batch::{Item, Reply};
 use coordproto::key::Key;
 use coordproto::listing::Version;
-use coordproto::record::budget::{BudgetRecord, Scope};
+use coordproto::record::budget::BudgetRecord;
 use coordproto::reserve::{self, Order};
 use coordproto::tally::Charged;
 use parking_lot::Mutex;
@@ -81,9 +81,8 @@ pub(super) struct Counter<B> {
 }
 
 impl<B: Bucket> Counter<B> {
-    /// Combines charges, also with those of other processes.
-    pub(super) fn new(bucket: B) -> Counter<B> {
-        let key = Scope::Org.key().expect("it is made of literal bytes");
+    /// Combines charges. Those of the total at `key` are also combined with those of other processes.
+    pub(super) fn new(bucket: B, key: Key) -> Counter<B> {
         let company = Arc::new(Company::new(bucket.clone(), key.clone()));
         Counter { company: Some((key, company)), ..Counter::uncombined(bucket, usize::MAX) }
     }

@@ -21,7 +21,7 @@ impl<S: Store> Budgets<S> {
     /// As [`Budgets::used`].
     pub async fn meter(&self, seat: Option<&str>, windows: &Windows, now: Timestamp) -> Result<Meter, Error> {
         operation::read(&self.counter.bucket, async {
-            let place = seat.map_or_else(|| Ok(Place::org()), Place::seat)?;
+            let place = seat.map_or_else(|| Ok(self.org()), |seat| self.seat(seat))?;
             Ok(self.show("used", &place, |record| Meter::of(record, windows, now)).await?)
         })
         .await
@@ -52,7 +52,8 @@ impl<S: Store> Budgets<S> {
     ) -> Result<Vec<(Scope, T)>, Unknown> {
         const OP: &str = "usage";
         let bucket = &self.counter.bucket;
-        let listing = paced::list(bucket, &Filter::every(), bucket.env().now() + LIST_WITHIN).await;
+        // The keys of programs' budgets have more segments.
+        let listing = paced::list(bucket, &Filter::one_segment(), bucket.env().now() + LIST_WITHIN).await;
         let listing = listing.map_err(|unknown| unknown.during(OP, bucket.name()))?;
         let mut views = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {

@@ -134,13 +134,13 @@ impl<S: Store> Budgets<S> {
     ) -> Result<Result<Reservation, NoRoom>, Error> {
         operation::write(&self.counter.bucket, async {
             let hold = Hold::new(terms.tokens, terms.ttl, now)?;
-            let seat = terms.seat.as_deref().map(Place::seat).transpose()?;
+            let seat = terms.seat.as_deref().map(|seat| self.seat(seat)).transpose()?;
             if let Some(no_room) = terms.never_fits(windows) {
                 return Ok(Err(no_room));
             }
             // A seat with a ceiling comes first, so that one without room never takes that of the others.
             let mut places = Vec::from_iter(
-                seat.map(|seat| (seat, terms.caps.seat)).into_iter().chain([(Place::org(), terms.caps.org)]),
+                seat.map(|seat| (seat, terms.caps.seat)).into_iter().chain([(self.org(), terms.caps.org)]),
             );
             if terms.caps.seat == Ceilings::default() {
                 places.reverse();
@@ -171,7 +171,7 @@ impl<S: Store> Budgets<S> {
     ) -> Result<(), Error> {
         operation::write(&self.counter.bucket, async {
             let places = Vec::from_iter(
-                [Place::org()].into_iter().chain(reservation.seat.as_deref().map(Place::seat).transpose()?),
+                [self.org()].into_iter().chain(reservation.seat.as_deref().map(|seat| self.seat(seat)).transpose()?),
             );
             if tokens > reservation.hold.tokens {
                 tracing::warn!(

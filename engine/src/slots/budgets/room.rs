@@ -23,8 +23,8 @@ impl<S: Store> Budgets<S> {
     pub async fn has_room(&self, seat: &str, windows: &Windows, caps: &Caps) -> Result<bool, Error> {
         operation::read(&self.counter.bucket, async {
             let counter = &self.counter;
-            let org = Place::org();
-            let seat = Place::seat(seat)?;
+            let org = self.org();
+            let seat = self.seat(seat)?;
             let company = counter.company_read.run(|_| false, || counter.bucket.get(&org.key));
             let own = seat.has_room(counter.current(&seat.key), windows, caps.seat);
             let (company, own) = try_join(org.has_room(company, windows, caps.org), own).await?;

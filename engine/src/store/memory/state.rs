@@ -143,6 +143,12 @@ impl State {
                     let from = self.records.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
                     held.extend(from.take_while(|(key, _)| key.as_str().starts_with(prefix)));
                 }
+                None if name.ends_with('*') => {
+                    let prefix = name.trim_end_matches('*');
+                    let has_one_more =
+                        |key: &Key| key.as_str().strip_prefix(prefix).is_some_and(|rest| !rest.contains('.'));
+                    held.extend(self.records.iter().filter(|(key, _)| has_one_more(key)));
+                }
                 None => held.extend(self.records.get_key_value(name)),
             }
         }

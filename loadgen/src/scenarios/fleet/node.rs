@@ -114,8 +114,6 @@ impl<S: Store> Node<S> {
             let mut about = Presence::default();
             about.seats = Some(self.seats.len());
             request.meta = Some(about.meta());
-        } else {
-            request.preferred = Some(self.id.clone());
         }
         if let Some(lease) = claim(&self.ctx, &self.leases, &request).await {
             self.held.lock().insert(request.resource, keeper.keep(lease, request.ttl));

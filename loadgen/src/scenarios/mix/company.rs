@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::key::Class;
 use coordproto::record::budget::Scope;
+use coordproto::record::hints::HintRecord;
 use coordproto::record::objects::CollectionRecord;
 use coordproto::record::position::{Admission, Hold, Maintenance, MaintenanceAck};
 use coordproto::window::Period;
@@ -182,12 +182,16 @@ pub(super) async fn views<S: Store>(ctx: &Context<S>, number: u64, due: Instant)
     ctx.list("pauses/list", node.pauses(), ctx.now()).await;
 }
 
-/// A node starts, and reads which seats it held last.
+/// The pause before a node writes its hints again.
+const HINT_RETRY: Duration = Duration::from_millis(100);
+
+/// A placer starts, and reads which seats each node held last.
 pub(super) async fn restart<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
-    let seats = Class::seat();
+    let handles = Vec::from_iter((0..ctx.seats).map(|seat| ctx.handle(seat)));
+    let seats = Vec::from_iter(handles.iter().map(String::as_str));
     let hints = ctx.node(number).leases.hints(&seats);
     if let Ok(hints) = ctx.run.ask("epochs/hints", due, |_| true, hints).await {
-        ctx.judge(holds(hints.len() >= ctx.seats, Violation::ListingShort), "hints");
+        ctx.judge(holds(hints.len() == ctx.seats, Violation::ListingShort), "hints");
     }
 }
 
@@ -205,6 +209,12 @@ pub(super) async fn joined<S: Store>(ctx: &Context<S>) {
         agree(ctx, node, BACKEND).await;
         if let Some(admission) = ctx.take(&node.id) {
             admit(ctx, node, admission).await;
+        }
+        let handles = Vec::from_iter((index..ctx.seats).step_by(ctx.nodes.len()).map(|seat| ctx.handle(seat)));
+        let hints = HintRecord::of(handles.iter().map(String::as_str));
+        // A missing record would count as a short listing.
+        while node.leases.store_hints(&node.id, &hints).await.is_err() && !ctx.run.before(ctx.now() + HINT_RETRY).await
+        {
         }
         for seat in (index..ctx.seats).step_by(ctx.nodes.len()) {
             let mut mailbox = Monotonic::new(ctx.handle(seat));

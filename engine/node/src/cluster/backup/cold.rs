@@ -13,15 +13,14 @@ use coordproto::answer;
 use coordproto::backup::marker::{self, Marker, Phase};
 use coordproto::backup::{Cursor, floor, records};
 use coordproto::key::{Filter, Key};
-use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, Slot};
+use coordproto::record::token_base;
+use coordproto::slot::{CONFIG, EPOCHS, OBJECTS};
 use engine::env::Instant;
 use engine::store::{Bucket, Write, bulk};
 use jiff::Timestamp;
 
 use super::hold::{Found, Hold};
 use super::{Buckets, Error, bucket};
-
-const LIFTED: [&Slot; 2] = [&CONFIG, &EPOCHS];
 
 /// The note of the node with this database.
 pub(crate) fn note_of(database: &Path) -> PathBuf {
@@ -80,16 +79,14 @@ pub(super) async fn raise<B: Bucket>(buckets: &Buckets<B>, found: &Found, run: u
     while let Some(cursor) = next {
         let entries;
         (entries, next) = bulk::page(objects, cursor).await?;
-        for slot in LIFTED {
-            let prefix = prefix(slot);
-            let mut own = Vec::new();
-            for (key, version) in &entries {
-                if let Some(key) = key.as_str().strip_prefix(&prefix) {
-                    own.push((Key::parse(key).map_err(answer::Error::from)?, version.value.clone()));
-                }
+        let prefix = prefix_while_waiting();
+        let mut waiting = Vec::new();
+        for (key, version) in entries {
+            if let Some(key) = key.as_str().strip_prefix(&prefix) {
+                waiting.push((Key::parse(key).map_err(answer::Error::from)?, version.value));
             }
-            hold.restore(slot, own).await?;
         }
+        hold.restore(&CONFIG, waiting).await?;
     }
     // The sequence is read before the end, so that the purge spares the records of a later restore.
     let through = objects.standing(objects.deadline()).await?.last_seq;
@@ -97,9 +94,9 @@ pub(super) async fn raise<B: Bucket>(buckets: &Buckets<B>, found: &Found, run: u
     Ok(objects.purge_all(&Filter::below(&marker::key()), through).await?)
 }
 
-/// What the keys of a bucket's records begin with while they wait.
-fn prefix(slot: &Slot) -> String {
-    format!("{}.{}.", marker::KEY, slot.name)
+/// What the keys of the records of `config` begin with while they wait.
+fn prefix_while_waiting() -> String {
+    format!("{}.{}.", marker::KEY, CONFIG.name)
 }
 
 /// Purges what an earlier attempt has set aside.
@@ -108,23 +105,27 @@ async fn clear<B: Bucket>(objects: &B, until: Instant) -> Result<(), Error> {
     Ok(objects.purge_all(&Filter::below(&marker::key()), through).await?)
 }
 
-/// Copies the records of the lifted buckets, and returns the floor for them.
+/// Copies the records of `config`, and returns the floor for them and for the fencing tokens.
 async fn set_aside<B: Bucket>(hold: &mut Hold<'_, B>) -> Result<u64, Error> {
     let mut highest = 0;
     let mut newest = Timestamp::UNIX_EPOCH;
-    for slot in LIFTED {
-        let mut next = Some(Cursor::default());
-        while let Some(cursor) = next {
-            let (entries, mut writes);
-            ((entries, next), writes) = (bulk::page(bucket(hold.buckets, slot), cursor).await?, Vec::new());
-            for (key, version) in entries {
-                let token = version.value.as_ref().map_or(0, |value| records::token(slot, value));
-                highest = version.revision.max(token).max(highest);
-                newest = version.written.max(newest);
-                let aside = Key::parse(&format!("{}{key}", prefix(slot))).map_err(answer::Error::from)?;
-                writes.push((aside, version.value.map_or(Write::Removal, Write::Value)));
-            }
-            hold.put(&OBJECTS, &writes).await?;
+    let mut next = Some(Cursor::default());
+    while let Some(cursor) = next {
+        let entries;
+        (entries, next) = bulk::page(bucket(hold.buckets, &CONFIG), cursor).await?;
+        let mut writes = Vec::new();
+        for (key, version) in entries {
+            highest = version.revision.max(highest);
+            newest = version.written.max(newest);
+            let aside = Key::parse(&format!("{}{key}", prefix_while_waiting())).map_err(answer::Error::from)?;
+            writes.push((aside, version.value.map_or(Write::Removal, Write::Value)));
+        }
+        hold.put(&OBJECTS, &writes).await?;
+    }
+    for slot in token_base::SLOTS {
+        if let Some(version) = bucket(hold.buckets, &EPOCHS).get(&token_base::key(slot)).await? {
+            highest = version.value.map_or(0, |value| records::ceiling(&EPOCHS, &value)).max(highest);
+            newest = version.written.max(newest);
         }
     }
     let Marker { began_at, .. } = hold.marker;

@@ -73,7 +73,6 @@ async fn begin_in<S: Store>(
     }
     tracing::info!(backup = manifest.checksum, taken_at = %manifest.began_at, "restore_begun");
     hold.lift().await?;
-    site.env.sleep(floor::LIFT_GRACE).await;
     let until = hold.renew().await?;
     let purged = BUCKETS
         .into_iter()
@@ -161,7 +160,9 @@ async fn fill_in<B: Bucket>(
     } else if offset != filled {
         return Err(Error::Invalid(format!("the page begins at record {offset} of {part}, and {filled} are stored")));
     }
-    if part != REVISIONS {
+    if part == EPOCHS.name {
+        // An earlier release has copied its counters, and the floor is above all of them.
+    } else if part != REVISIONS {
         let slot = slot_of(part)?;
         let record = |(key, value): frame::Frame| match Key::parse(&key) {
             Ok(parsed) if records::is_copied(slot, &key) => Ok((parsed, value)),

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::backup::floor::SLACK;
 use coordproto::backup::marker::{self, Marker, Phase};
 use coordproto::backup::records;
 use coordproto::key::Key;
@@ -15,6 +14,7 @@ use coordproto::listing::Version;
 use coordproto::record::config::pointer_key;
 use coordproto::slot::{CHANNELS, CONFIG, EPOCHS, OBJECTS, Slot};
 use engine::env::Instant;
+use engine::lease::{CHECK_LIFETIME, raise_bases};
 use engine::store::{Bucket, Expect, Put, Write, bulk};
 
 use super::{Buckets, Error, bucket};
@@ -160,7 +160,7 @@ impl<'a, B: Bucket> Hold<'a, B> {
             } else {
                 let value = value.map(|value| match self.marker.taken_at {
                     Some(taken_at) if slot.name == CHANNELS.name => channels::restored(&key, value, taken_at),
-                    _ => records::restored(slot, value, self.marker.floor),
+                    _ => records::restored(slot, value),
                 });
                 writes.push((key, value.map_or(Write::Removal, Write::Value)));
             }
@@ -168,14 +168,14 @@ impl<'a, B: Bucket> Hold<'a, B> {
         self.put(slot, &writes).await
     }
 
-    /// Empties `config` and `epochs`, and lifts their sequences above the floor.
+    /// Empties `config` and lifts its sequence above the floor, and raises the bases of the fencing tokens to it.
     pub(super) async fn lift(&mut self) -> Result<(), Error> {
-        for slot in [&CONFIG, &EPOCHS] {
-            let until = self.renew().await?;
-            bulk::empty(bucket(self.buckets, slot), self.marker.floor + SLACK, until).await?;
-        }
-        // The clock must pass the lifted sequences, because the next restore takes its floor from the clock.
-        bucket(self.buckets, &OBJECTS).env().sleep(Duration::from_micros(SLACK)).await;
+        let until = self.renew().await?;
+        bulk::empty(bucket(self.buckets, &CONFIG), self.marker.floor, until).await?;
+        let epochs = bucket(self.buckets, &EPOCHS);
+        raise_bases(epochs, self.marker.floor).await?;
+        // After that, no process grants a token under an earlier base.
+        epochs.env().sleep(CHECK_LIFETIME).await;
         Ok(())
     }
 

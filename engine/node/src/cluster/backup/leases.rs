@@ -49,8 +49,9 @@ async fn read<B: Bucket>(buckets: &Buckets<B>) -> Result<Vec<Carried>, Error> {
             (entries, next) = bulk::page(bucket(buckets, slot), cursor).await?;
             held.extend(entries.into_iter().filter_map(|(key, version)| {
                 // No holder has written a record that does not decode.
-                let Ok(record) = LeaseRecord::decode(&version.value?) else { return None };
-                record.owner.is_some().then(|| Carried {
+                let Ok(Some(record)) = LeaseRecord::of(&version) else { return None };
+                // The members of a group claim their shards again.
+                (record.owner.is_some() && !key.has_prefix()).then(|| Carried {
                     is_duty,
                     key: key.to_string(),
                     written: version.written,

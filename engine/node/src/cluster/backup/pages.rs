@@ -12,7 +12,7 @@ use coordproto::record::config::Origin;
 use coordproto::record::kept::{KeptRecord, copies};
 use coordproto::record::keyed::Keyed;
 use coordproto::record::secret::Secret;
-use coordproto::slot::{CONFIG, EPOCHS, OBJECTS, SECRETS, Slot};
+use coordproto::slot::{CONFIG, OBJECTS, SECRETS, Slot};
 use engine::store::{Bucket, bulk};
 use serde::{Deserialize, Serialize};
 
@@ -60,14 +60,14 @@ async fn of_bucket<B: Bucket>(
 ) -> Result<(), Error> {
     let entries;
     (entries, page.next) = bulk::page(bucket(buckets, slot), cursor).await?;
-    let issues_numbers = [CONFIG.name, EPOCHS.name].contains(&slot.name);
-    for (key, version) in entries.iter().filter(|(key, _)| records::is_copied(slot, key.as_str())) {
-        frame::put(frames, key.as_str(), version.value.as_deref()).map_err(Error::Invalid)?;
-        page.records += 1;
-        let Some(value) = &version.value else { continue };
-        page.key_ids.extend(key_id(slot, key, value));
-        if issues_numbers {
-            page.highest = page.highest.max(version.revision).max(records::token(slot, value));
+    for (key, version) in &entries {
+        let ceiling = version.value.as_ref().map_or(0, |value| records::ceiling(slot, value));
+        let epoch = if slot.name == CONFIG.name { version.revision } else { 0 };
+        page.highest = page.highest.max(ceiling).max(epoch);
+        if records::is_copied(slot, key.as_str()) {
+            frame::put(frames, key.as_str(), version.value.as_deref()).map_err(Error::Invalid)?;
+            page.records += 1;
+            page.key_ids.extend(version.value.as_ref().and_then(|value| key_id(slot, key, value)));
         }
     }
     Ok(())

@@ -98,7 +98,6 @@ mod tests {
             epoch: 1,
             deadline: Timestamp::from_second(45).unwrap(),
             protocol: 1,
-            preferred: None,
             meta: None,
             acquired_at: None,
             revision: 1,

@@ -95,7 +95,6 @@ mod tests {
             epoch: 1,
             deadline: Timestamp::UNIX_EPOCH,
             protocol: 1,
-            preferred: None,
             meta: Some(Value::from_iter([("roles", roles), ("company_version", json!(1))])),
             acquired_at: None,
             revision: 1,

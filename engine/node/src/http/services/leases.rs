@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::key::Resource;
-use coordproto::lease::{LeaseRequest, PROTOCOL_CLASS};
+use coordproto::lease::LeaseRequest;
 use coordproto::record::lease::TenureValue;
 use coordproto::slot::DUTY_TTL_MAX;
 use engine::coordination::waiters::{WaitError, WaitLimits};
@@ -53,7 +53,7 @@ const SECRET_BYTES_MIN: usize = 16;
 pub(crate) const DEFAULT_CLASS: &str = "lock";
 
 /// The classes in which the fleet claims. A node of a later release may have duties that this one does not know.
-const RESERVED: [&str; 4] = ["seat", "node", "worker", PROTOCOL_CLASS];
+const RESERVED: [&str; 3] = ["seat", "node", "worker"];
 
 /// Yes with the stored write, or no with the resource's holder.
 pub(crate) type Answer = Result<Grant, Occupant>;

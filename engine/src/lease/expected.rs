@@ -1,0 +1,181 @@
+//! Remembers what the next claim of a lease will find, so that it needs no read.
+//!
+//! Without an entry, a claim expects no record. A wrong expectation is harmless, because the claim is a compare-and-set.
+//! Entries come from this process's releases and refusals, from the messages of others, and from the read before a burst.
+//!
+//! Uses batched reads of any replica. Tests: `tests/src/cases/lease_claim.rs` and `lease_many.rs`.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use coordproto::answer::{Error, Unknown};
+use coordproto::key::{Key, Resource};
+use coordproto::lease::{KnownVersion, LeaseRequest, ends_by_age};
+use coordproto::listing::Version;
+use coordproto::slot::DUTY_TTL_MAX;
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
+
+use super::{Leases, LeasesInner};
+use crate::env::Instant;
+use crate::priority::Priority;
+use crate::store::{Bucket, Copy, Store};
+
+/// For how many leases a process keeps an entry. At the limit it forgets them all.
+const ENTRIES_MAX: usize = 50_000;
+
+/// A batched read takes two requests, which is worth it from this many unknown records on.
+const READ_AHEAD_FROM: usize = 4;
+
+/// What a claim expects to find.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Expected {
+    NoRecord,
+    /// A version that it may replace.
+    Free(KnownVersion),
+    /// A record that it has to read.
+    SomeRecord,
+}
+
+pub(super) struct Expectations {
+    by_name: Mutex<HashMap<Arc<str>, (Expected, Instant)>>,
+    /// Whether a claim has met a record without expecting it, since the last burst began.
+    has_met_record: AtomicBool,
+}
+
+impl Default for Expectations {
+    fn default() -> Expectations {
+        Expectations { by_name: Mutex::default(), has_met_record: AtomicBool::new(true) }
+    }
+}
+
+impl Expectations {
+    /// Makes the next burst read its unknown records first.
+    pub(super) fn note_unexpected_record(&self) {
+        self.has_met_record.store(true, Ordering::Relaxed);
+    }
+}
+
+impl<S: Store> Leases<S> {
+    /// Lets the next claim of a lease replace this released version without a read.
+    pub(crate) fn expect_release(&self, resource: &Resource, release: KnownVersion) {
+        self.inner.expect(resource, Expected::Free(release));
+    }
+
+    /// Lets the next claim of a lease read its record first, unless a release is known.
+    pub(crate) fn expect_record(&self, resource: &Resource) {
+        if self.known_release(resource).is_none() {
+            self.inner.expect(resource, Expected::SomeRecord);
+        }
+    }
+
+    /// The last release of a lease that this process knows.
+    pub(crate) fn known_release(&self, resource: &Resource) -> Option<KnownVersion> {
+        match self.inner.expected(resource) {
+            Expected::Free(release) => Some(release),
+            Expected::NoRecord | Expected::SomeRecord => None,
+        }
+    }
+
+    /// As [`Leases::known_release`], for a process that passes the release on, and leaves the claim to another.
+    pub(crate) fn take_known_release(&self, resource: &Resource) -> Option<KnownVersion> {
+        match self.inner.take_expected(resource) {
+            Expected::Free(release) => Some(release),
+            Expected::NoRecord | Expected::SomeRecord => None,
+        }
+    }
+}
+
+impl<B: Bucket> LeasesInner<B> {
+    pub(super) fn expect(&self, resource: &Resource, expected: Expected) {
+        let mut by_name = self.expectations.by_name.lock();
+        if by_name.len() >= ENTRIES_MAX {
+            by_name.clear();
+        }
+        by_name.insert(resource.shared_name(), (expected, self.env.now()));
+    }
+
+    fn expected(&self, resource: &Resource) -> Expected {
+        let entry = self.expectations.by_name.lock().get(resource.name()).copied();
+        self.unless_expired(resource, entry)
+    }
+
+    /// Removes the entry, because the caller's claim outdates it.
+    pub(super) fn take_expected(&self, resource: &Resource) -> Expected {
+        let entry = self.expectations.by_name.lock().remove(resource.name());
+        self.unless_expired(resource, entry)
+    }
+
+    fn unless_expired(&self, resource: &Resource, entry: Option<(Expected, Instant)>) -> Expected {
+        let Some((expected, learnt)) = entry else { return Expected::NoRecord };
+        let age = if self.ends_by_age(resource.class()) { self.age() } else { DUTY_TTL_MAX };
+        if self.env.now().since(learnt) < age { expected } else { Expected::NoRecord }
+    }
+
+    /// Reads the unknown records of a burst together, unless the last burst has met none.
+    pub(super) async fn read_ahead(&self, burst: &[LeaseRequest]) {
+        if burst.len() < READ_AHEAD_FROM {
+            return;
+        }
+        let expects_records = self.expectations.has_met_record.swap(false, Ordering::Relaxed);
+        let is_unknown = |resource: &&Resource| match self.expected(resource) {
+            Expected::NoRecord => expects_records,
+            Expected::Free(release) => release.base != self.base(resource).last_known(),
+            Expected::SomeRecord => true,
+        };
+        let unknown = burst.iter().map(|terms| &terms.resource).filter(is_unknown);
+        let (seats, duties): (Vec<_>, Vec<_>) = unknown.partition(|resource| ends_by_age(resource.class()));
+        for resources in [seats, duties] {
+            if resources.len() >= READ_AHEAD_FROM
+                && let Err(error) = Box::pin(Priority::Claim.run(self.read_expected(&resources))).await
+            {
+                // The claims then read for themselves.
+                tracing::debug!(%error, "claimed_seats_unread");
+            }
+        }
+    }
+
+    /// Reads records of one bucket from any replica, and notes what their claims will find.
+    ///
+    /// A record may be stale. If it wrongly looks free, the claim conflicts. If it wrongly looks held, nothing would
+    /// correct the refusal, so the claim reads such a record again.
+    async fn read_expected(&self, resources: &[&Resource]) -> Result<(), Error> {
+        let first = resources[0];
+        let base = self.base(first).current().await?;
+        // Without a head, the bucket may not allow the direct gets that a batched read needs.
+        let Some(clock) = self.clock_by_head(first.class()).await? else { return Ok(()) };
+        let mut versions = copy_of(self.bucket(first), resources).await?;
+        if !versions.is_empty() {
+            self.expectations.note_unexpected_record();
+        }
+        // Together, so that the seats of one presence share its check.
+        let judged = resources.iter().map(|resource| {
+            let version = versions.remove(resource.key());
+            async move {
+                let Some(found) = self.evaluate_record(resource, version, Some(clock)).await? else {
+                    self.take_expected(resource);
+                    return Ok(());
+                };
+                let is_free = !found.live || self.presence_has_ended(&found).await?;
+                let free = found.token().filter(|_| is_free).map(|token| KnownVersion {
+                    revision: found.revision,
+                    token,
+                    base,
+                });
+                self.expect(resource, free.map_or(Expected::SomeRecord, Expected::Free));
+                Ok(())
+            }
+        });
+        try_join_all(Vec::from_iter(judged)).await.map(drop)
+    }
+}
+
+/// The versions of these resources on one replica. Empty if they do not fit into one reply.
+async fn copy_of<B: Bucket>(bucket: &B, resources: &[&Resource]) -> Result<HashMap<Key, Version>, Unknown> {
+    let names: Vec<&str> = resources.iter().map(|resource| resource.key().as_str()).collect();
+    Ok(match bucket.copy(&names, bucket.deadline()).await? {
+        Copy::Whole(copy) => copy.entries.into_iter().collect(),
+        Copy::TooMuch => HashMap::new(),
+    })
+}

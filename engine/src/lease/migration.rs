@@ -1,0 +1,246 @@
+//! Brings a store to the current lease protocol, and closes it for the processes of earlier releases.
+//!
+//! It runs when a process finds no base in `epochs`, so also in a new store. The bases are written last, and every step
+//! can be repeated. So any number of processes may run it at once, and the next one finishes it after a crash.
+//!
+//! Uses the connection, because only NATS has older data. Steps: "The upgrade" in `docs/internals/leases.md`. Tests:
+//! `engine/node/tests/node/stored`, `engine/node/tests/node/upgrade`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::api::requests::Storage;
+use coordproto::backup::{Cursor, records};
+use coordproto::key::{Class, Key, KeyPrefix, Resource};
+use coordproto::lease::PROTOCOL;
+use coordproto::presence::{Presence, is_transient};
+use coordproto::record::hints::HintRecord;
+use coordproto::record::token_base::{self, BaseRecord};
+use coordproto::slot::{BUDGETS, DUTIES, EPOCHS, LEASES, Slot};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use serde::Deserialize;
+
+use super::{Config, LeaseBuckets, LeasesInner};
+use crate::broadcast::Broadcast;
+use crate::jetstream::Jetstream;
+use crate::store::listing::LIST_WITHIN;
+use crate::store::nats::{Nats, stream_of, subject_of_epochs};
+use crate::store::{Bucket, BucketSpec, Expect, OpenError, Put, ReadConsistency, Store, Write, bulk};
+
+/// How often a process looks for older processes while it waits for them.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often it logs for which one.
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How many records are created at once.
+const WRITES_AT_ONCE: usize = 64;
+
+/// A live lease of an earlier release.
+struct OlderLease {
+    lease: String,
+    owner: String,
+}
+
+impl<B: Bucket> LeasesInner<B> {
+    pub(super) async fn migrate<S: Store<Bucket = B>>(&self, store: &S, config: &Config) -> Result<(), OpenError> {
+        self.await_older_processes().await?;
+        if let Some(jetstream) = store.connection() {
+            set_subject(jetstream, self.epochs.name(), subject_of_epochs(self.epochs.name())).await?;
+            close_groups_and_move_budgets(jetstream, store, config).await?;
+            self.replace_counters(jetstream).await?;
+        }
+        // An older counter never passed the sequence of its bucket, and none can be written any more.
+        let floor = self.epochs.barrier(self.epochs.deadline()).await?.revision;
+        for slot in token_base::SLOTS {
+            let key = token_base::key(slot);
+            let record = Write::Value(BaseRecord::above(floor).encode());
+            // An operator's removal has left a marker.
+            if let Put::Conflict(Some(found)) = self.epochs.put(&key, record.clone(), Expect::At(0)).await?
+                && found.value.is_none()
+            {
+                let _created_by_one = self.epochs.put(&key, record, Expect::At(found.revision)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the leases of stopped processes to end. After that time, their owner still runs.
+    async fn await_older_processes(&self) -> Result<(), OpenError> {
+        // After an election, a presence can last a second TTL.
+        let until = self.env.now() + self.lease_ttl * 2 + POLL_INTERVAL;
+        let mut log_at = self.env.now();
+        while let Some(OlderLease { lease, owner }) = self.find_older_lease().await? {
+            if self.env.now() >= until {
+                return Err(OpenError::OlderProcess { lease, owner });
+            }
+            if self.env.now() >= log_at {
+                tracing::warn!(lease, owner, "upgrade_waits_for_older_process");
+                log_at = self.env.now() + LOG_INTERVAL;
+            }
+            self.env.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// A live seat of an older protocol, or its presence that is not draining.
+    async fn find_older_lease(&self) -> Result<Option<OlderLease>, Unknown> {
+        if self.leases.standing(self.leases.deadline()).await?.records == 0 {
+            return Ok(None);
+        }
+        for class in [Class::node(), Class::seat()] {
+            for listed in self.list_live(&class, &ReadConsistency::Leader).await? {
+                let Some(record) = listed.found.record.filter(|record| record.protocol < PROTOCOL) else { continue };
+                let is_draining = class == Class::node() && Presence::read(record.meta.as_ref()).draining == Some(true);
+                if let Some(owner) = record.owner.filter(|_| !is_draining) {
+                    return Ok(Some(OlderLease { lease: record.resource, owner }));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Turns the hints in the seats' counters into records, and purges every counter.
+    async fn replace_counters(&self, jetstream: &Jetstream) -> Result<(), Error> {
+        #[derive(Deserialize)]
+        struct Counter {
+            preferred: String,
+        }
+        let epochs = &self.epochs;
+        if epochs.standing(epochs.deadline()).await?.records == 0 {
+            return Ok(());
+        }
+        let by = self.env.now() + LIST_WITHIN;
+        let counters = epochs.list(&Class::seat().filter(), &ReadConsistency::Leader, by).await?;
+        let mut seats_by_node = BTreeMap::<String, Vec<Resource>>::new();
+        for (key, version) in counters.entries {
+            if let Ok(seat) = Resource::from_key(&key)
+                && let Some(Ok(Counter { preferred })) = version.value.as_deref().map(serde_json::from_slice)
+                && !is_transient(&preferred)
+            {
+                seats_by_node.entry(preferred).or_default().push(seat);
+            }
+        }
+        let mut hints = Vec::new();
+        for (node, seats) in seats_by_node {
+            // No process can have a name that is too long for a key.
+            let Ok(key) = HintRecord::key(&node) else { continue };
+            hints.push((key, HintRecord::of(seats.iter().map(|seat| &seat.name()["seat:".len()..])).encode()));
+        }
+        create_missing(epochs, hints).await?;
+        let counters = format!("{}.>", subject_of_epochs(epochs.name()));
+        jetstream.purge(&stream_of(epochs.name()), &counters, None, self.env.now() + LIST_WITHIN).await?;
+        Ok(())
+    }
+}
+
+/// Makes a stream take only this subject. Its records stay readable. A missing stream stays missing.
+async fn set_subject(jetstream: &Jetstream, bucket: &str, subject: String) -> Result<(), Unknown> {
+    let stream = stream_of(bucket);
+    let Some(info) = jetstream.info(&stream, None, jetstream.deadline()).await? else { return Ok(()) };
+    let mut config = info.config().map_err(|garbage| Unknown::settled("upgrade", bucket, garbage.into()))?;
+    if config.subjects != [subject.as_str()] {
+        config.subjects = vec![subject];
+        // A user without this right gets no reply, so the error names it.
+        let updated = jetstream.update_stream(&config, jetstream.deadline()).await;
+        updated.map_err(|unknown| {
+            unknown.during("upgrade, which needs to publish to", format!("$JS.API.STREAM.UPDATE.{stream}"))
+        })?;
+        tracing::info!(bucket, "bucket_closed_for_older_releases");
+    }
+    Ok(())
+}
+
+/// The name of an older release's bucket for a `kind` such as `group`.
+fn own_bucket(prefix: &str, kind: &str, name: &str, slot: &Slot) -> String {
+    format!("{prefix}-{kind}-{name}_{}", slot.name)
+}
+
+/// The names of the groups or the budgets that have a bucket of this slot.
+fn names_of<'a>(streams: &'a [String], prefix: &str, kind: &str, slot: &Slot) -> Vec<&'a str> {
+    let start = stream_of(&format!("{prefix}-{kind}-"));
+    let end = format!("_{}", slot.name);
+    streams.iter().filter_map(|stream| stream.strip_prefix(&start)?.strip_suffix(&end)).collect()
+}
+
+async fn close_groups_and_move_budgets<S: Store>(
+    jetstream: &Jetstream,
+    store: &S,
+    config: &Config,
+) -> Result<(), OpenError> {
+    let prefix = &config.prefix;
+    let streams = jetstream.stream_names(jetstream.deadline()).await?;
+    for group in names_of(&streams, prefix, "group", &EPOCHS) {
+        let bucket = own_bucket(prefix, "group", group, &EPOCHS);
+        set_subject(jetstream, &bucket, subject_of_epochs(&bucket)).await?;
+    }
+    for budget in names_of(&streams, prefix, "budget", &BUDGETS) {
+        // A budget has no leases, so these buckets are those of a fleet with such a prefix.
+        let is_fleet = streams.contains(&stream_of(&own_bucket(prefix, "budget", budget, &LEASES)));
+        let Ok(below) = KeyPrefix::budget(budget) else { continue };
+        if !is_fleet {
+            let spec = BucketSpec::of(&BUDGETS, prefix, config.lease_ttl, config.replicas);
+            let budgets = store.open_or_create(&BUDGETS, &spec).await?;
+            move_budget(jetstream, &own_bucket(prefix, "budget", budget, &BUDGETS), &budgets, &below).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Closes a budget's own bucket, and copies its records. The bucket stays, because an older process would create it again.
+async fn move_budget<B: Bucket>(
+    jetstream: &Jetstream,
+    name: &str,
+    budgets: &B,
+    below: &KeyPrefix,
+) -> Result<(), Error> {
+    set_subject(jetstream, name, format!("$KV.{name}.{}", Key::barrier())).await?;
+    let Some(old) = Nats::new(jetstream.clone(), Storage::File).open_existing(name).await? else {
+        return Err(Unknown::settled("upgrade", name, Cause::NoResponders).into());
+    };
+    // Every charge that the stream has accepted is stored before this write.
+    old.barrier(old.deadline()).await?;
+    let mut newest = BTreeMap::new();
+    let mut next = Some(Cursor::default());
+    while let Some(cursor) = next {
+        let entries;
+        (entries, next) = bulk::page(&old, cursor).await?;
+        newest.extend(entries.into_iter().map(|(key, version)| (below.key(&key), version.value)));
+    }
+    let moved = newest.into_iter().filter_map(|(key, value)| Some((key, records::restored(&BUDGETS, value?))));
+    create_missing(budgets, moved.collect()).await?;
+    tracing::info!(bucket = name, "budget_moved");
+    Ok(())
+}
+
+/// Stores the records whose keys have none. Another process has stored the others, and may have changed them since.
+async fn create_missing<B: Bucket>(bucket: &B, records: Vec<(Key, Bytes)>) -> Result<(), Error> {
+    let create = |(key, value)| async move { bucket.put(&key, Write::Value(value), Expect::At(0)).await.map(drop) };
+    stream::iter(records).map(Ok).try_for_each_concurrent(WRITES_AT_ONCE, create).await
+}
+
+/// Deletes the buckets in which an earlier release kept a group's leases. While one of those is live, it returns its owner.
+///
+/// The group's closed `epochs` stays, because an older process would create it again.
+pub(crate) async fn retire_older_group(
+    jetstream: &Jetstream,
+    prefix: &str,
+    group: &str,
+) -> Result<Option<String>, Unknown> {
+    let store = Nats::new(jetstream.clone(), Storage::File);
+    let bucket_of = |slot| own_bucket(prefix, "group", group, slot);
+    let Some(leases) = store.open_existing(&bucket_of(&LEASES)).await? else { return Ok(None) };
+    let epochs = bucket_of(&EPOCHS);
+    set_subject(jetstream, &epochs, subject_of_epochs(&epochs)).await?;
+    let ttl = super::lease_ttl_of(&leases).unwrap_or_default();
+    let buckets = LeaseBuckets { duties: leases.clone(), epochs: leases.clone(), leases };
+    if let Some(older) = LeasesInner::new(buckets, ttl, Broadcast::memory()).find_older_lease().await? {
+        return Ok(Some(older.owner));
+    }
+    // `leases` goes last, because only it makes the next process look.
+    store.delete(&bucket_of(&DUTIES)).await?;
+    store.delete(&bucket_of(&LEASES)).await?;
+    Ok(None)
+}

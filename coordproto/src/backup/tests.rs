@@ -20,9 +20,12 @@ fn backup_leaves_out_only_what_describes_processes() {
     assert_eq!(left, ["leases", "duties", "status", "rate", "changes"]);
     let order: Vec<_> = parts().filter(|part| ["ledger", "inbox", "fires", "claims"].contains(part)).collect();
     assert_eq!(order, ["claims", "fires", "inbox", "ledger"]);
-    assert!(!records::is_copied(&OBJECTS, "restore.config.pointer") && !records::is_copied(&EPOCHS, "protocol.4"));
-    assert!(records::is_copied(&EPOCHS, "node.n1") && !records::is_data(&EPOCHS, "node.n1"));
-    assert!(records::is_data(&EPOCHS, "seat.a") && !records::is_data(&OBJECTS, "keys"));
+    assert!(!records::is_copied(&OBJECTS, "restore.config.pointer") && !records::is_data(&OBJECTS, "keys"));
+    assert!(records::is_copied(&BUDGETS, "=budget.calls.org") && records::is_data(&BUDGETS, "=budget.calls.org"));
+    // An older backup has counters in `epochs`.
+    for key in ["leases", "duties", "seat.a"] {
+        assert!(!records::is_copied(&EPOCHS, key) && !records::is_data(&EPOCHS, key), "{key}");
+    }
 }
 
 #[test]
@@ -40,10 +43,11 @@ fn floor_with_a_clock_behind_the_tokens_or_near_the_limit_is_refused() {
 }
 
 #[test]
-fn token_clears_the_floor_only_near_its_revision() {
-    assert!(floor::clears(1, 1 << 40) && floor::token_at(1 << 40) == 0);
-    let lifted = micros(0) + floor::SLACK;
-    assert!(floor::clears(micros(0), lifted) && !floor::clears(micros(0) - 1, lifted) && !floor::clears(1, lifted));
+fn ceiling_is_read_only_from_a_base_record() {
+    let record = r#"{"protocol":5,"base":70,"ceiling":900}"#.as_bytes();
+    assert_eq!(records::ceiling(&EPOCHS, record), 900);
+    assert_eq!(records::ceiling(&INBOX, record), 0);
+    assert_eq!(records::ceiling(&EPOCHS, br#"{"resource":"seat:a","epoch":4}"#), 0);
 }
 
 #[test]
@@ -75,13 +79,10 @@ fn manifest_with_a_changed_field_or_a_missing_part_is_refused() {
 
 #[test]
 fn restored_record_names_no_old_revision() {
-    let counter = r#"{"resource":"seat:a","epoch":4,"preferred":"n1","issued":{"claim":"c","revision":9,"epoch":4}}"#;
-    let raised = r#"{"resource":"seat:a","epoch":70,"preferred":"n1"}"#;
-    assert_eq!(records::restored(&EPOCHS, counter.into(), 70), raised);
-    assert_eq!(records::restored(&INBOX, counter.into(), 70), counter);
     let spend = r#"{"day":{"label":"2026-01-02","spent":5},"week":{"label":"2026-W01","spent":5},"month":{"label":"2026-01","spent":5}"#;
     let budget = format!(r#"{spend},"batches":{{"counter":3,"forgotten":900}}}}"#);
-    assert_eq!(records::restored(&BUDGETS, budget.into(), 70), format!("{spend}}}"));
+    assert_eq!(records::restored(&INBOX, budget.clone().into()), budget);
+    assert_eq!(records::restored(&BUDGETS, budget.into()), format!("{spend}}}"));
 }
 
 #[test]

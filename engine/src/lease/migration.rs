@@ -131,7 +131,9 @@ impl<B: Bucket> LeasesInner<B> {
         }
         create_missing(epochs, hints).await?;
         let counters = format!("{}.>", subject_of_epochs(epochs.name()));
-        jetstream.purge(&stream_of(epochs.name()), &counters, None, self.env.now() + LIST_WITHIN).await?;
+        // A member's check for lost records can account only for a purge that names a sequence.
+        let through = epochs.barrier(epochs.deadline()).await?.revision;
+        jetstream.purge(&stream_of(epochs.name()), &counters, Some(through), self.env.now() + LIST_WITHIN).await?;
         Ok(())
     }
 }

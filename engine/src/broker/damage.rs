@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fmt, fs, io};
 
+use coordproto::slot::LEASES;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::blocks::{self, Block, Flaw, LOGS, STREAMS, if_present};
+use super::blocks::{self, Block, Flaw, LOGS, OWN_STREAMS, STREAMS, if_present};
 use super::kept::{keep, sync};
 use super::replica::{Proof, Repairs, nanos};
 use super::{BrokerError, directory};
@@ -154,6 +155,7 @@ impl Notes {
     pub(super) fn read(home: &Path) -> Result<Notes, BrokerError> {
         let mut notes: Notes = read(home, NOTES)?;
         notes.found.retain(|_, what| !what.starts_with(SIZE_VERDICT));
+        notes.reached.retain(|stream, _| !may_be_deleted(stream));
         Ok(notes)
     }
 
@@ -161,6 +163,12 @@ impl Notes {
     pub(super) fn write(&self, home: &Path) {
         write(home, NOTES, self);
     }
+}
+
+/// Whether a single server may lose this whole stream. An operator deletes `leases` to change its age. Its records end
+/// within that age anyway, and the tokens of a new stream are above all earlier ones.
+pub(super) fn may_be_deleted(stream: &str) -> bool {
+    stream.strip_prefix(OWN_STREAMS) == Some(LEASES.name)
 }
 
 /// A file that cannot be parsed proves nothing.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use coordproto::cluster::{Stream, View};
 
 use super::blocks::{self, Flaw, LOGS, OWN_STREAMS, STREAMS};
-use super::damage::{Findings, Landmarks, MISSING_DIRECTORY, Notes, describe, went_back};
+use super::damage::{Findings, Landmarks, MISSING_DIRECTORY, Notes, describe, may_be_deleted, went_back};
 use super::member::Member;
 use super::system::System;
 use crate::tasks;
@@ -80,7 +80,8 @@ async fn note_sequences(home: &Path, streams: &[Stream], notes: &mut Notes, is_m
             add_landmark(fresh.landmarks.entry(group).or_default(), stream);
         }
     } else {
-        fresh.reached = streams.iter().map(|stream| (stream.name.clone(), stream.last_seq())).collect();
+        let lasting = streams.iter().filter(|stream| !may_be_deleted(&stream.name));
+        fresh.reached = lasting.map(|stream| (stream.name.clone(), stream.last_seq())).collect();
     }
     let lost = |(stream, left): (&String, &u64)| {
         let noted = notes.reached.get(stream).filter(|noted| *noted > left)?;

@@ -25,6 +25,9 @@ const RECOVERING: &str = "an unfinished `crewlet recover` of ";
 /// Names the member that a directory was recovered from.
 const RECOVERED: &str = "recovered";
 
+/// The start of the streams in which an earlier release kept a program's budgets. The next start moves their records.
+const OLDER_BUDGETS: &str = "KV_crewlet-budget-";
+
 /// The locked directory of a stopped member, whose settings name a new cluster.
 #[non_exhaustive]
 pub struct Survivor {
@@ -112,11 +115,8 @@ impl Survivor {
         sync(directory)?;
         let home = self.directory.member("server")?;
         let old_home = kept.join("server");
-        // A backup has no leases, but the holders of locks may have outlived the cluster.
-        let locks = stream_of(&DUTIES);
-        let has_locks =
-            blocks::has_sound_settings(&old_home, &locks).map_err(failed("read the store in", &old_home))?;
-        for stream in streams().chain(has_locks.then_some(locks)) {
+        let further = further_streams(&old_home).map_err(failed("read the store in", &old_home))?;
+        for stream in streams().chain(further) {
             let [from, to] = [&old_home, &home].map(|home| home.join(STREAMS).join(&stream));
             copy_alone(&stream, &from, &to).map_err(failed("copy", &from))?;
             to.join("msgs").ancestors().take_while(|path| *path != directory).try_for_each(sync)?;
@@ -129,6 +129,19 @@ impl Survivor {
 
 fn streams() -> impl Iterator<Item = String> {
     BUCKETS.into_iter().map(stream_of)
+}
+
+/// The readable streams that a backup lacks and the new cluster needs.
+fn further_streams(home: &Path) -> io::Result<Vec<String>> {
+    let mut further = Vec::new();
+    for stream in blocks::names(&home.join(STREAMS))? {
+        // The holders of locks may have outlived the cluster.
+        let is_needed = stream == stream_of(&DUTIES) || stream.starts_with(OLDER_BUDGETS);
+        if is_needed && blocks::has_sound_settings(home, &stream)? {
+            further.push(stream);
+        }
+    }
+    Ok(further)
 }
 
 fn stream_of(slot: &Slot) -> String {

@@ -17,9 +17,11 @@ pub fn choose(now: Timestamp, copied_at: Timestamp, highest: u64) -> Result<u64,
     // An earlier restore with a fast clock left the numbers ahead of the time. They keep that lead.
     let lead = highest.saturating_sub(micros(copied_at));
     let floor = micros(now).saturating_add(lead);
+    // Tokens follow the clock, so the lost fleet's next base was above `copied_at`. An earlier release's counters did not.
+    let reached = if highest >= BASE_MIN { highest.max(micros(copied_at)) } else { BASE_MIN };
     if floor > START_MAX {
         Err(format!("the clock shows {now} and the highest fencing token is {highest}, so new tokens would pass 2^53"))
-    } else if floor <= highest.max(BASE_MIN) {
+    } else if floor <= reached {
         Err(format!("this node's clock shows {now}, and the records are of {copied_at}. Set the clock"))
     } else {
         Ok(floor)

@@ -38,6 +38,7 @@ fn floor_follows_the_clock_and_keeps_a_lead() {
 #[test]
 fn floor_with_a_clock_behind_the_tokens_or_near_the_limit_is_refused() {
     assert!(floor::choose(at(-2), at(0), micros(-1)).unwrap_err().contains("Set the clock"));
+    assert!(floor::choose(at(-1), at(0), micros(-2)).is_err(), "the fleet's next term began above that clock");
     assert!(floor::choose(Timestamp::UNIX_EPOCH + SignedDuration::from_hours(1), at(0), 7).is_err());
     assert!(floor::choose(at(1), at(0), u64::MAX).unwrap_err().contains("2^53"));
 }

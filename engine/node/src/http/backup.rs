@@ -169,14 +169,14 @@ pub(super) async fn finish(
     Ok(Json(restored))
 }
 
-/// The fencing token of an acquire, as an extension of its response.
+/// Marks the response of an acquire that was granted.
 #[derive(Clone)]
 pub(super) struct GrantedLease;
 
 /// Refuses writes during a restore, and confirms none that a restore may replace.
 pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
-    // Of the routes of leases, only an acquire moves a fencing counter.
+    // Of the routes of leases, only an acquire gives out a fencing token.
     let acquires = path.starts_with("/leases/") && path.ends_with("/acquire");
     let writes = !request.method().is_safe() && (acquires || WRITES.iter().any(|start| path.starts_with(start)));
     // The route refuses a request without a token, which must not cost the store a read.

@@ -188,8 +188,8 @@ fn spawn_broker_metrics(env: &Env, broker: &NodeBroker, api: &Api) -> Task<()> {
 
 /// Deletes the leases of the earlier process, for `coordination.type = "local"`.
 ///
-/// This process holds the lock of the broker's directory, which proves that the earlier one has ended. The fencing
-/// counters and the leases of clients stay.
+/// This process holds the lock of the broker's directory, which proves that the earlier one has ended. The
+/// leases of clients stay, and fencing tokens go on rising.
 async fn forget_leases(plane: &Plane) {
     tracing::info!("seat_placement_is_process_local");
     if let Plane::Nats(store) = plane

@@ -1,7 +1,7 @@
 //! Sets the floors of a store whose files an operator has put back.
 //!
 //! `crewlet restore --cold` leaves a note with the time beside each node's database. A node with a note serves only after a
-//! restore that began later. A lift purges its bucket, so the records wait in `objects` meanwhile, where any node finds them.
+//! restore that began later. The lift purges `config`, so its records wait in `objects` meanwhile, where any node finds them.
 //!
 //! Uses `hold`. Tests: `engine/node/tests/node/backup/cold.rs`.
 
@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use coordproto::answer;
 use coordproto::backup::marker::{self, Marker, Phase};
-use coordproto::backup::{Cursor, floor, records};
+use coordproto::backup::{Cursor, floor};
 use coordproto::key::{Filter, Key};
-use coordproto::record::token_base;
-use coordproto::slot::{CONFIG, EPOCHS, OBJECTS};
+use coordproto::record::token_base::BASE_MIN;
+use coordproto::slot::{CONFIG, OBJECTS};
 use engine::env::Instant;
 use engine::store::{Bucket, Write, bulk};
 use jiff::Timestamp;
@@ -107,7 +107,8 @@ async fn clear<B: Bucket>(objects: &B, until: Instant) -> Result<(), Error> {
 
 /// Copies the records of `config`, and returns the floor for them and for the fencing tokens.
 async fn set_aside<B: Bucket>(hold: &mut Hold<'_, B>) -> Result<u64, Error> {
-    let mut highest = 0;
+    // The ceilings say nothing here, because each start has just replaced them. A raised base stays above its ceiling anyway.
+    let mut highest = BASE_MIN;
     let mut newest = Timestamp::UNIX_EPOCH;
     let mut next = Some(Cursor::default());
     while let Some(cursor) = next {
@@ -121,12 +122,6 @@ async fn set_aside<B: Bucket>(hold: &mut Hold<'_, B>) -> Result<u64, Error> {
             writes.push((aside, version.value.map_or(Write::Removal, Write::Value)));
         }
         hold.put(&OBJECTS, &writes).await?;
-    }
-    for slot in token_base::SLOTS {
-        if let Some(version) = bucket(hold.buckets, &EPOCHS).get(&token_base::key(slot)).await? {
-            highest = version.value.map_or(0, |value| records::ceiling(&EPOCHS, &value)).max(highest);
-            newest = version.written.max(newest);
-        }
     }
     let Marker { began_at, .. } = hold.marker;
     floor::choose(began_at, newest, highest).map_err(Error::Clock)

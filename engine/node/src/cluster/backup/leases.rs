@@ -1,6 +1,6 @@
 //! Carries the leases of living clients from a lone node into its new cluster. A backup has no leases.
 //!
-//! Uses [`engine::store::bulk`]. Tests: `engine/node/tests/node/members/growth.rs`.
+//! Uses [`engine::store::bulk`]. Tests: in this file, and `engine/node/tests/node/members/growth.rs`.
 
 use std::path::Path;
 use std::{fs, io};
@@ -28,7 +28,9 @@ struct Carried {
     record: LeaseRecord,
 }
 
-/// Adds the held leases to an export. Call it while no client reaches the store.
+/// Adds the held leases to an export. Each record has its token, because its revision will change.
+///
+/// Call it while no client reaches the store.
 pub(crate) async fn export(site: &Site, dir: &Path) -> Result<(), Error> {
     let held = on!(&site.plane, store => site.retried(|| Box::pin(read(store.buckets()))).await)?;
     let path = dir.join(FILE);
@@ -81,4 +83,57 @@ pub(crate) async fn import(site: &Site, dir: &Path) -> Result<(), Error> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use engine::Acquire;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing;
+
+    const TTL: Duration = Duration::from_secs(30);
+
+    async fn site(fleet: &testing::Fleet) -> Site {
+        Site { env: fleet.env.clone(), plane: fleet.plane("n1").await, local: None, keyring: Default::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lease_that_was_never_renewed_keeps_its_token_under_a_new_revision() {
+        let source = testing::fleet(1);
+        let target = testing::fleet(2);
+        let holder = source.join("a").await;
+        let Acquire::Held(lease) = holder.acquire("lock:job", 100 * TTL).await.unwrap() else { panic!("it is free") };
+        export(&site(&source).await, source.dir.path()).await.unwrap();
+        let reader = target.join("b").await;
+        reader.wait_for("lock:other", TTL).await.unwrap().release().await.unwrap();
+        import(&site(&target).await, source.dir.path()).await.unwrap();
+        assert_eq!(reader.holder("lock:job").await.unwrap().unwrap().epoch, lease.token());
+    }
+
+    /// Such a seat had its token only in its counter. The lock's token comes from a restore with a fast clock.
+    #[tokio::test(start_paused = true)]
+    async fn export_of_an_earlier_release_stays_held_and_later_tokens_are_higher() {
+        const TOKEN: u64 = 1 << 52;
+        let fleet = testing::fleet(1);
+        let lock = json!({"resource": "lock:job", "owner": "a:1", "epoch": TOKEN, "ttl_ms": 45_000, "protocol": 4});
+        let seat = json!({"resource": "seat:ada", "owner": "a:1", "ttl_ms": 45_000, "protocol": 4, "preferred": "a"});
+        let written = fleet.env.wall();
+        let file = json!([
+            {"is_duty": true, "key": "lock.job", "written": written, "record": lock},
+            {"is_duty": false, "key": "seat.ada", "written": written, "record": seat},
+        ]);
+        fs::write(fleet.dir.path().join(FILE), file.to_string()).unwrap();
+        import(&site(&fleet).await, fleet.dir.path()).await.unwrap();
+
+        let next = fleet.join("b").await;
+        assert_eq!(next.holder("lock:job").await.unwrap().unwrap().epoch, TOKEN);
+        for name in ["lock:job", "seat:ada"] {
+            assert!(matches!(next.acquire(name, TTL).await.unwrap(), Acquire::Refused(_)), "{name}");
+        }
+        assert!(next.wait_for("lock:job", TTL).await.unwrap().token() > TOKEN);
+    }
 }

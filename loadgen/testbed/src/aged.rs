@@ -5,18 +5,15 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use coordproto::key::Key;
 use coordproto::record::chain::{Chain, MessageId};
 use coordproto::record::channel::Channel;
 use coordproto::record::history::{Exchange, History};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::window::{Windows, Zone};
 use engine::env::Env;
-use engine::store::{Bucket, Expect, Write};
 use engine::{Acquire, Coordination, Error};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 const CONCURRENT_WRITES: usize = 256;
 const WRITE_ATTEMPTS: usize = 5;
@@ -49,8 +46,6 @@ pub struct Retained {
     pub messages: u64,
     pub asks: u64,
     pub locks: u64,
-    /// A lock's fencing counter stays for ever.
-    pub counters: u64,
 }
 
 impl Default for PastWork {
@@ -72,8 +67,7 @@ impl PastWork {
     pub fn retained(&self) -> Retained {
         let of = |per_minute: f64, kept: f64| (per_minute * self.days.min(kept) * 1440.0).round() as u64;
         let [messages, asks] = [self.messages_per_minute, self.asks_per_minute].map(|rate| of(rate, KEPT_DAYS));
-        let [locks, counters] = [LOCK_KEPT_DAYS, self.days].map(|kept| of(self.locks_per_minute, kept));
-        Retained { messages, asks, locks: locks.max(counters.min(1)), counters }
+        Retained { messages, asks, locks: of(self.locks_per_minute, LOCK_KEPT_DAYS) }
     }
 
     /// Writes the records, with names from `aged0` on. A second call writes the same names.
@@ -121,16 +115,7 @@ impl PastWork {
             Ok(())
         };
         each(retained.locks, lock).await?;
-        let (_, counters) = store.buckets().iter().find(|(slot, _)| slot.name == "epochs").expect("every slot is open");
-        let key = |number: u64| Key::parse(&format!("lock.aged{number}")).expect("it needs no escape");
-        let Some(first) = counters.get(&key(0)).await?.and_then(|version| version.value) else { return Ok(retained) };
-        let copy = async |number| {
-            let mut counter: Value = serde_json::from_slice(&first).expect("the library wrote it");
-            counter["resource"] = format!("lock:aged{}", retained.locks + number).into();
-            let write = Write::Value(counter.to_string().into());
-            Ok(counters.put(&key(retained.locks + number), write, Expect::At(0)).await.map(drop)?)
-        };
-        each(retained.counters - retained.locks, copy).await.map(|()| retained)
+        Ok(retained)
     }
 }
 
@@ -160,7 +145,7 @@ mod tests {
             locks_per_minute: 10.0,
             ..PastWork::default()
         };
-        assert_eq!(work.retained(), Retained { messages: 10_080, asks: 46_368, locks: 1800, counters: 432_000 });
+        assert_eq!(work.retained(), Retained { messages: 10_080, asks: 46_368, locks: 1800 });
         assert_eq!(PastWork { days: 1.0, ..work }.retained().messages, 1440);
     }
 }

@@ -14,13 +14,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use coordproto::backup::frame;
+use coordproto::record::token_base::{self, BaseRecord};
+use coordproto::slot::EPOCHS;
 use engine::env::Env;
+use engine::store::Bucket;
 use engine::{Acquire, Coordination};
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node, ROUTED, text};
 use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::{Value, json};
+
+use crate::program;
 
 /// A node on an external NATS, and a library's handle to the same store.
 struct External {
@@ -87,6 +92,22 @@ async fn token(store: &Coordination, name: &str) -> u64 {
     let token = lease.token();
     lease.release().await.unwrap();
     token
+}
+
+/// The bases of the fencing tokens, which every restore changes.
+async fn bases(store: &Coordination) -> Vec<u64> {
+    let mut bases = Vec::new();
+    for slot in token_base::SLOTS {
+        let stored = program::bucket(store, &EPOCHS).get(&token_base::key(slot)).await.unwrap().unwrap();
+        bases.push(BaseRecord::decode(&stored.value.unwrap()).unwrap().base);
+    }
+    bases
+}
+
+/// Restores a backup, and returns the floor.
+async fn restore(node: &Node, backup: &Path) -> u64 {
+    let told = node.must(&["restore", text(backup), "--output", "json"], "").await;
+    serde_json::from_str::<Value>(&told).unwrap()["floor"].as_u64().unwrap()
 }
 
 /// The fencing token of a seat, once a node holds it.

@@ -3,6 +3,9 @@
 
 use std::time::Duration;
 
+use coordproto::key::Key;
+use coordproto::record::lease::LeaseRecord;
+use engine::store::Bucket;
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node, ROUTED};
 use serde_json::json;
@@ -102,9 +105,12 @@ async fn aged_store_has_outcomes_closed_asks_and_released_locks_that_a_node_read
     }
     assert!(store.channels().records().await.unwrap() >= 2 * 72);
     assert!(!store.channels().get("ask-aged71-1").await.unwrap().unwrap().record.is_open());
-    for lock in ["aged17", "aged143"] {
-        assert_eq!(node.run(&["lock", lock, "--api", &node.url, "--", "printenv", "CREWLET_TOKEN"], "").await, "2\n");
-    }
+    let (_, duties) = store.buckets().iter().find(|(slot, _)| slot.name == "duties").unwrap();
+    let stored = async |key| duties.get(&Key::parse(key).unwrap()).await.unwrap();
+    assert_eq!(stored("lock.aged18").await, None, "an older lock leaves nothing");
+    let released = LeaseRecord::of(&stored("lock.aged17").await.unwrap()).unwrap().unwrap();
+    let next = node.run(&["lock", "aged17", "--api", &node.url, "--", "printenv", "CREWLET_TOKEN"], "").await;
+    assert!(next.trim().parse::<u64>().unwrap() > released.epoch.unwrap(), "{next} after {released:?}");
 }
 
 #[tokio::test]

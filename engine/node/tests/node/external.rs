@@ -5,6 +5,7 @@ mod domain;
 mod lame_duck;
 mod limits;
 mod logins;
+mod rights;
 mod version;
 
 use std::fs::{self, File};

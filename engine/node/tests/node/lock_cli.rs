@@ -59,8 +59,12 @@ fn runs(word: &str) -> bool {
 #[tokio::test]
 async fn lock_runs_its_command_under_a_token_and_answers_its_status() {
     let t = Locks::start().await;
-    assert_eq!(t.ended(&["report"], "echo $CREWLET_TOKEN; exit 7").await, (Some(7), "1\n".to_owned()));
-    assert_eq!(t.ended(&["report"], "echo $CREWLET_TOKEN; kill -9 $$").await, (Some(137), "2\n".to_owned()));
+    let token_of = |(status, printed): (Option<i32>, String), expected| {
+        assert_eq!(status, Some(expected), "{printed}");
+        printed.trim().parse::<u64>().unwrap()
+    };
+    let first = token_of(t.ended(&["report"], "echo $CREWLET_TOKEN; exit 7").await, 7);
+    let second = token_of(t.ended(&["report"], "echo $CREWLET_TOKEN; kill -9 $$").await, 137);
     assert_eq!(t.ended(&["report", "--ttl", "9 lives"], "true").await.0, Some(2));
     assert_eq!(t.ended(&["lock:"], "true").await.0, Some(2));
 
@@ -68,12 +72,15 @@ async fn lock_runs_its_command_under_a_token_and_answers_its_status() {
         panic!("it is free")
     };
     assert_eq!(t.ended(&["report"], "true").await.0, Some(123));
+    let third = lease.token();
     let waited = t.ended(&["report", "--wait", "30s"], "echo $CREWLET_TOKEN");
     let (waited, released) = tokio::join!(waited, async {
         t.env.sleep(Duration::from_millis(300)).await;
         lease.release().await
     });
-    assert_eq!((waited, released.unwrap()), ((Some(0), "4\n".to_owned()), true));
+    assert!(released.unwrap());
+    let tokens = [first, second, third, token_of(waited, 0)];
+    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
 }
 
 #[tokio::test]

@@ -19,6 +19,7 @@ mod members;
 mod metrics;
 mod node_file;
 mod process;
+mod program;
 mod prometheus;
 mod run;
 mod saved;

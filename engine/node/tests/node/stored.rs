@@ -10,6 +10,7 @@ mod format_3;
 mod format_4;
 mod format_5;
 mod format_6;
+mod migration;
 mod node;
 mod running;
 mod sample;

@@ -17,9 +17,6 @@ const PROGRAM: &str = "CREWLET_BINARY";
 /// How long one step may take in a debug build on a busy machine.
 const WITHIN: Duration = Duration::from_secs(600);
 
-/// A claim's token reaches its record within two seconds.
-const FIRST_RENEWALS: Duration = Duration::from_secs(3);
-
 /// What one operation costs. The arrays have the node, its broker and the command.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cost {
@@ -138,7 +135,6 @@ impl Rig {
 
     async fn holds(&self, seats: usize) {
         self.until(&format!("it holds {seats} seats"), |health| health["seats"] == seats).await;
-        self.node.env.sleep(FIRST_RENEWALS).await;
     }
 
     /// Asks rarely, because each request costs the node CPU.

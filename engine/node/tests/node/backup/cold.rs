@@ -64,7 +64,7 @@ async fn floors_that_a_dead_node_began_are_finished_by_the_next_one() {
     use coordproto::backup::Cursor;
     use coordproto::backup::marker::{self, Marker, Phase};
     use coordproto::key::Key;
-    use engine::store::{Bucket, Write, bulk};
+    use engine::store::{Write, bulk};
 
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = External::start(dir.path()).await;
@@ -77,7 +77,8 @@ async fn floors_that_a_dead_node_began_are_finished_by_the_next_one() {
         Some((Key::parse(&format!("restore.config.{key}")).unwrap(), Write::Value(version.value?)))
     });
     let mut dead = Marker::default();
-    (dead.run, dead.phase, dead.floor) = (1, Phase::Filling, 1 << 50);
+    // The clock alone gives no token above this floor.
+    (dead.run, dead.phase, dead.floor) = (1, Phase::Filling, 1 << 52);
     let writes: Vec<_> = aside.chain([(marker::key(), Write::Value(dead.encode()))]).collect();
     bulk::fill(bucket("objects"), &writes, bucket("objects").deadline()).await.unwrap();
     bulk::empty(bucket("config"), dead.floor, bucket("config").deadline()).await.unwrap();

@@ -40,6 +40,7 @@ async fn damaged_or_partial_backup_is_refused_by_the_name_of_its_file() {
         }),
     ];
     let target = External::start(&dir.path().join("target")).await;
+    let before = bases(&target.store).await;
     for (name, damage) in damages {
         let (file, whole) = (backup.join(name), fs::read(backup.join(name)).unwrap());
         damage(whole.clone()).map_or_else(|| fs::remove_file(&file), |bytes| fs::write(&file, bytes)).unwrap();
@@ -47,6 +48,6 @@ async fn damaged_or_partial_backup_is_refused_by_the_name_of_its_file() {
         refused(&target.node, &["restore", text(&backup)], 1, name).await;
         fs::write(&file, whole).unwrap();
     }
-    assert_eq!(token(&target.store, "lock:a").await, 1, "no refused restore has touched the store");
+    assert_eq!(bases(&target.store).await, before, "no refused restore has touched the store");
     target.node.must(&["restore", text(&backup)], "").await;
 }

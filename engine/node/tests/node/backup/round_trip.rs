@@ -63,7 +63,15 @@ async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch()
     let mut files = Fleet::new(&dir.path().join("three"), 3);
     files.files.iter_mut().for_each(|file| file["secrets"] = secrets.clone());
     let nodes = files.start_all().await;
+    let store = nodes[0].eventually(async || {
+        engine::connect_to(nodes[0].broker_access("crewlet").unwrap()).await.map_err(|error| error.to_string())
+    });
+    let store = store.await;
+    let config = program::bucket(&store, &coordproto::slot::CONFIG);
+    let term = async || Ok(config.term(config.deadline()).await.map_err(|unknown| unknown.to_string())?.term);
+    let lifted_in = nodes[0].eventually(term).await;
     let told = nodes[1].must(&["restore", text(&backup)], "").await;
+    assert_ne!(nodes[0].eventually(term).await, lifted_in, "the leader steps down after the lift");
     assert!(told.contains("are taken back"), "{told}");
     for node in &nodes {
         node.serves(&epoch(&nodes[1]).await.into()).await;
@@ -94,8 +102,9 @@ async fn restore_without_the_key_or_into_a_used_store_is_refused_and_changes_not
     for (id, words) in [("k2", "lacks the key \"k1\""), ("k1", "material")] {
         let secrets = json!({"keys": [{"id": id, "material": material}]});
         let target = External::with_secrets(&dir.path().join(id), secrets).await;
+        let before = bases(&target.store).await;
         refused(&target.node, &["restore", text(&backup)], 3, words).await;
-        assert_eq!(token(&target.store, "lock:a").await, 1, "no floor was set");
+        assert_eq!(bases(&target.store).await, before, "no floor was set");
         target.node.must(&["secrets", "set", "OTHER"], "a value").await;
         refused(&target.node, &["restore", text(&backup)], 3, "the bucket secrets has the record OTHER").await;
     }
@@ -163,9 +172,9 @@ async fn backup_of_three_members_serves_on_five_after_two_have_failed() {
     // A new cluster of five first adds two replicas to each bucket. No member may stop before they are current.
     let is_sound = |exit, told: &str| exit == 0 && told.contains("2 more of 5 members may fail.");
     nodes[0].until_told(&["fleet"], "", is_sound).await;
-    // This member must later catch up over the lifted sequences.
+    // This member must later catch up over the lifted sequence.
     nodes[4].stop().await;
-    nodes[0].must(&["restore", text(&backup)], "").await;
+    let floor = restore(&nodes[0], &backup).await;
     nodes[4] = five.start(4, &[]);
     let restored = epoch(&nodes[0]).await;
     nodes[4].serves(&restored.into()).await;
@@ -173,7 +182,7 @@ async fn backup_of_three_members_serves_on_five_after_two_have_failed() {
     nodes[0].stop().await;
     nodes[1].stop().await;
     nodes[4].must(&["seats", "send", "alpha", "hello", "--wait"], "").await;
-    assert!(seat_token(&nodes[4], "alpha").await > 1 << 48);
+    assert!(seat_token(&nodes[4], "alpha").await > floor);
 }
 
 /// A lone node with a secret starts again without its key file.

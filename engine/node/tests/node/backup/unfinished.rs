@@ -138,6 +138,7 @@ async fn waiter_from_before_a_restore_gets_a_token_above_the_floor() {
     let dir = tempfile::tempdir().unwrap();
     let (source, backup) = (External::start(&dir.path().join("source")).await, dir.path().join("backup"));
     configure(&source.node, "Acme", "http://127.0.0.1:1").await;
+    program::run_ahead(&source.store).await;
     source.node.must(&["backup", text(&backup)], "").await;
     drop(source);
 
@@ -146,16 +147,16 @@ async fn waiter_from_before_a_restore_gets_a_token_above_the_floor() {
         let terms = json!({"secret": letter.repeat(16), "ttl_ms": 600_000}).to_string();
         send(&target.node, Method::POST, &format!("/leases/a/acquire?wait={wait}"), terms.into_bytes()).await
     };
-    // The second request leaves its prepared token on the node.
     let (held, refused) = (acquire("a", 1).await, acquire("b", 1).await);
     assert_eq!((held.0, refused.0), (200, 409));
-    let restore = async {
-        target.node.must(&["restore", text(&backup)], "").await;
+    let restore_and_release = async {
+        let floor = restore(&target.node, &backup).await;
         assert_eq!(send(&target.node, Method::POST, "/leases/a/release", held.1.into_bytes()).await.0, 200);
+        floor
     };
-    join(acquire("b", 20), restore).await;
+    let (_, floor) = join(acquire("b", 20), restore_and_release).await;
     let repeat: Value = serde_json::from_str(&acquire("b", 20).await.1).unwrap();
-    assert!(repeat["token"].as_u64() > Some(1 << 48), "{repeat}");
+    assert!(repeat["token"].as_u64() > Some(floor), "{repeat}");
 }
 
 /// A node freezes after it has renewed the marker, and goes on when another restore has filled the bucket.
@@ -164,7 +165,7 @@ async fn frozen_attempt_purges_no_record_of_a_later_one() {
     use coordproto::key::Key;
     use engine::coordination::Options;
     use engine::store::memory::Memory;
-    use engine::store::{Bucket, Write, bulk};
+    use engine::store::{Write, bulk};
 
     let env = Env::seeded(1);
     let options = Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: Duration::from_secs(45) };

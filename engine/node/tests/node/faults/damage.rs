@@ -168,3 +168,32 @@ async fn saved_verdict_stands_unless_it_compared_sizes() {
     fleet_says(&node, PAUSED).await;
     well(&node).await;
 }
+
+/// An operator deletes the bucket, so that the next start creates it with another age.
+#[tokio::test]
+async fn single_node_starts_after_its_leases_were_deleted_and_tokens_rise() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = fleet(dir.path(), 1, 45);
+    let mut node = paused_node(&fleet).await;
+    node.logged("seat_claimed", 1).await;
+    end(&mut node, Signal::INT).await;
+
+    fleet.files[0]["node"]["roles"] = json!(["data"]);
+    let mut node = fleet.start_all().await.remove(0);
+    node.wait(ROUTED).until("it has notes", async || node.read("broker/server/intact").contains("positions")).await;
+    let access = node.broker_access("crewlet").unwrap();
+    let options = access.connect_options().await.unwrap().request_timeout(Some(ROUTED));
+    let client = Box::pin(options.connect(access.urls())).await.unwrap();
+    let deleted = client.request("$JS.API.STREAM.DELETE.KV_crewlet_leases", "".into()).await.unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&deleted.payload).unwrap()["success"], true);
+    end(&mut node, Signal::INT).await;
+
+    fleet.files[0]["node"].as_object_mut().unwrap().remove("roles");
+    fleet.files[0]["coordination"]["lease_ttl_seconds"] = json!(30);
+    let node = fleet.start_all().await.remove(0);
+    node.logged("seat_claimed", 2).await;
+    let tokens = super::elections::tokens(&node);
+    assert!(matches!(tokens[..], [before, after] if before < after), "{tokens:?}");
+    let log = node.read("log");
+    assert!(!log.contains("store_damaged") && !log.contains("lease_ttl_differs"), "{log}");
+}

@@ -114,7 +114,8 @@ async fn node_that_restarts_after_a_kill_takes_its_seat_back_with_a_new_token() 
     nodes[0] = fleet.start(0, &[]);
     nodes[0].logged("seat_claimed", 2).await;
     answers(&nodes[1]).await;
-    assert_eq!(tokens(&nodes[0]), [1, 2]);
+    let tokens = tokens(&nodes[0]);
+    assert!(matches!(tokens[..], [first, second] if first < second), "{tokens:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,7 +142,7 @@ async fn twenty_frozen_leaders(seat_ttl: Option<u64>) {
         assert!(!nodes[0].read("log").contains("seat_lease_lost"), "{}", nodes[0].read("log"));
     }
     answers(&nodes[0]).await;
-    assert_eq!(tokens(&nodes[0]), [1]);
+    assert_eq!(tokens(&nodes[0]).len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

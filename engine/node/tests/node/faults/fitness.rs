@@ -102,7 +102,7 @@ async fn sick_leader(delay: Duration) {
     println!("syncs of {delay:?}: an acquire took {before:?}, and {after:?} after {:?}", n1.env.now().since(began));
     answers(n1).await;
     n1.env.sleep_until(began + TTL).await;
-    assert!(tokens(n1) == [1] && !n1.read("log").contains("seat_lease_lost"), "{}", n1.read("log"));
+    assert!(tokens(n1).len() == 1 && !n1.read("log").contains("seat_lease_lost"), "{}", n1.read("log"));
     assert_eq!(nodes[2].read("log").contains("broker_disk_hangs"), delay == SlowDisk::HUNG);
     nodes[2].logged(r#"fault_raised kind="member_slow" subject="n3""#, 1).await;
 }

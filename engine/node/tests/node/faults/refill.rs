@@ -2,7 +2,12 @@
 
 use std::fs;
 
+use coordproto::key::{Key, KeyPrefix};
+use coordproto::record::lease::LeaseRecord;
+use coordproto::slot::DUTIES;
+use engine::Coordination;
 use engine::env::Env;
+use engine::store::Bucket;
 use futures_util::future::join_all;
 use kit::provider::{Provider, Reply};
 use reqwest::Method;
@@ -10,12 +15,17 @@ use testbed::disk::{Damage, Files, damage};
 
 use super::elections::ask;
 use super::*;
+use crate::program::{self, GROUP, Member, SHARDS};
 
 /// Three members, and what they have acknowledged.
 struct Promised {
     fleet: Fleet,
     nodes: Vec<Node>,
     rounds: u64,
+    /// A program that holds its shards throughout.
+    member: Member,
+    /// The spend of its own budget.
+    program_spend: u64,
     _provider: Provider,
 }
 
@@ -25,6 +35,12 @@ async fn post(node: &Node, path: &str, body: Value) -> u16 {
         (status, _) => Ok(status),
     };
     node.eventually(post).await
+}
+
+/// A new program on this node's broker.
+async fn program_on(node: &Node) -> Coordination {
+    let connect = async || engine::connect(means::broker_url(node)).leases_only().await.map_err(|it| it.to_string());
+    node.eventually(connect).await
 }
 
 impl Promised {
@@ -41,12 +57,13 @@ impl Promised {
             json!({"name": "Acme", "providers": {"main": main}, "roles": {"ada": {}, "bob": {"asks": ["ada"]}}});
         nodes[0].succeeds(&["config", "apply", "-", "--force"], &company.to_string()).await;
         pause(&nodes[0]).await;
-        let mut promised = Promised { fleet, nodes, rounds: 0, _provider: provider };
+        let member = Member::join(&program_on(&nodes[0]).await).await;
+        let mut promised = Promised { fleet, nodes, rounds: 0, member, program_spend: 0, _provider: provider };
         promised.add().await;
         promised
     }
 
-    /// Adds a lease, a waiting message, a spent token and a turn with a tool call, and waits until all members have them.
+    /// Adds a lease, a waiting message, a spent token in two budgets and a turn with a tool call, and waits until all members have them.
     async fn add(&mut self) {
         self.rounds += 1;
         let (node, id) = (&self.nodes[0], format!("r{}", self.rounds));
@@ -54,6 +71,7 @@ impl Promised {
         assert_eq!(post(node, &format!("/leases/{id}/acquire"), lease).await, 200);
         assert!(post(node, "/seats/ada/messages", json!({"id": id, "text": id})).await < 300);
         assert_eq!(post(node, "/budgets/charge", json!({"id": id, "seat": "ada", "tokens": 1})).await, 200);
+        self.program_spend = program::charge(&program_on(node).await, 1).await;
         assert!(post(node, "/seats/bob/messages", json!({"id": id, "text": "call a tool"})).await < 300);
         node.shows(&format!("/seats/bob/messages/{id}"), |message| message["outcome"]["calls"][0].is_object()).await;
         self.whole().await;
@@ -89,6 +107,19 @@ impl Promised {
         let of_ada = budgets.as_array().unwrap().iter().find(|it| it["seat"] == "ada");
         assert_eq!(of_ada.unwrap()["windows"].as_array().unwrap().last().unwrap()["spent"], self.rounds, "{budgets}");
         assert!(node.succeeds(&["fleet"], "").await.contains("paused the seat ada"));
+        Box::pin(self.has_the_programs_records(node)).await;
+    }
+
+    async fn has_the_programs_records(&self, node: &Node) {
+        let store = program_on(node).await;
+        assert_eq!(program::spent(&store).await, self.program_spend);
+        let duties = program::bucket(&store, &DUTIES);
+        for (shard, token) in SHARDS.into_iter().zip(self.member.tokens()) {
+            let key = KeyPrefix::group(GROUP).unwrap().key(&Key::parse(&format!("seat.{shard}")).unwrap());
+            let stored = node.eventually(async || duties.get(&key).await.map_err(|it| it.to_string())).await;
+            let lease = LeaseRecord::of(&stored.unwrap()).unwrap().unwrap();
+            assert!(lease.owner.is_some() && lease.epoch == Some(token), "{lease:?} is not the tenure {token}");
+        }
     }
 
     fn refills(&self) -> usize {

@@ -5,6 +5,9 @@ use std::path::Path;
 use kit::provider::{Provider, Reply};
 
 use super::*;
+use crate::program::{self, Member};
+
+const PROGRAM_SPEND: u64 = 9_924;
 
 /// A fleet whose n1 ran alone, and has stopped.
 struct Lone {
@@ -12,6 +15,7 @@ struct Lone {
     provider: Provider,
     budgets: Value,
     token: u64,
+    shard_tokens: Vec<u64>,
 }
 
 async fn next_token(node: &Node) -> u64 {
@@ -39,6 +43,7 @@ async fn budgets(node: &Node) -> Value {
 
 impl Lone {
     /// n1 gets a secret, a finished turn with its spend, a pause, a waiting message, a held lease and a fencing token.
+    /// A program has held shards there, and charged its own budget.
     async fn new(dir: &Path) -> Lone {
         let mut fleet = Fleet::new(dir, 3);
         let cluster = fleet.files[0]["stream"].as_object_mut().unwrap().remove("cluster").unwrap();
@@ -56,18 +61,25 @@ impl Lone {
         node.succeeds(&["seats", "send", "ada", "worked alone", "--wait"], "").await;
         node.succeeds(&["seats", "pause", "ada", "--why", "we grow"], "").await;
         node.succeeds(&["seats", "send", "ada", "waits for the cluster"], "").await;
+        let store = client(&node).await;
+        program::run_ahead(&store).await;
+        let shard_tokens = Member::join(&store).await.leave().await;
+        assert_eq!(program::charge(&store, PROGRAM_SPEND).await, PROGRAM_SPEND);
         let (budgets, token) = (budgets(&node).await, next_token(&node).await);
         assert_ne!(budgets, unspent);
         assert_eq!(acquire(&node, "first").await, 200);
         stop(&mut node, Signal::INT).await;
         fleet.files[0]["stream"]["cluster"] = cluster;
-        Lone { fleet, provider, budgets, token }
+        Lone { fleet, provider, budgets, token, shard_tokens }
     }
 
     /// Finds everything through this node, and works the waiting message.
     async fn is_all_in(&self, node: &Node) {
         assert_eq!(budgets(node).await, self.budgets);
         assert!(next_token(node).await > self.token);
+        let store = client(node).await;
+        program::assert_all_above(&Member::join(&store).await.leave().await, &self.shard_tokens);
+        assert_eq!(program::spent(&store).await, PROGRAM_SPEND);
         assert_eq!([acquire(node, "second").await, acquire(node, "first").await], [409, 200]);
         assert!(node.succeeds(&["explain", "seat", "ada"], "").await.contains("we grow"));
         assert_eq!(self.provider.requests().len(), 1);

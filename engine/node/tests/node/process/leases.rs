@@ -25,7 +25,7 @@ async fn local_leases_end_with_the_process_and_records_stay() {
         let (exit, told) = node.crewlet(command, input).await;
         assert_eq!(exit, 0, "{told}");
     }
-    assert_eq!(tokens(&node).await.unwrap(), [1, 1]);
+    let before = tokens(&node).await.unwrap();
     node.signal(Signal::KILL);
     node.ended().await;
     // The broker holds its directory until it has ended, too.
@@ -35,7 +35,8 @@ async fn local_leases_end_with_the_process_and_records_stay() {
 
     let node = fleet.start_all().await.remove(0);
     node.until("it holds the seats again", ROUTED, |health| health["seats"] == 2).await;
-    assert_eq!(tokens(&node).await.unwrap(), [2, 2]);
+    let after = tokens(&node).await.unwrap();
+    assert!(before.len() == 2 && after.len() == 2 && after.iter().min() > before.iter().max(), "{before:?} {after:?}");
     for (command, kept) in [
         (&["secrets", "list"][..], "WIKI_KEY"),
         (&["explain", "seat", "s0"], "a holiday"),

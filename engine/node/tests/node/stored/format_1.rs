@@ -9,8 +9,8 @@ use coordproto::record::config::{Origin, Proposal};
 use coordproto::record::cooldown::Credential;
 use coordproto::record::custody::CustodyRecord;
 use coordproto::record::follow::Thread;
+use coordproto::record::hints::HintRecord;
 use coordproto::record::integration::Integration;
-use coordproto::record::lease::EpochRecord;
 use coordproto::record::ledger::LedgerRecord;
 use coordproto::record::mailbox::Mailbox;
 use coordproto::record::objects::CollectionRecord;
@@ -33,13 +33,12 @@ use engine::slots::table::{Change, Create};
 use engine::{Acquire, Coordination, Refusal};
 use serde_json::json;
 
+use super::migration;
 use super::sample::{AT, HOUR, LATER, Sample, records};
 
 /// Checks every record, and returns the open fleet.
 pub(crate) async fn read(sample: &Sample) -> Coordination {
-    // Opening a fleet writes the protocol key again, so this check comes first.
-    sample.check("epochs", &["protocol.3"], sample.json("epochs", "protocol.3"), json!({}));
-    let fleet = engine::connect_to(sample.access()).node("n1").await.unwrap();
+    let fleet = Box::pin(migration::open(sample)).await;
     leases(sample, &fleet).await;
     configuration(sample, &fleet).await;
     limits(sample, &fleet).await;
@@ -63,35 +62,22 @@ pub(crate) fn spent(usage: &Usage) -> [u64; 3] {
 
 async fn leases(sample: &Sample, fleet: &Coordination) {
     assert_eq!(fleet.lease_ttl(), HOUR, "the stored age is in force");
-    for (bucket, name, token, preferred, meta) in [
-        ("leases", "seat:ada", 3, Some("n1".to_owned()), None),
-        ("leases", "node:n1", 1, None, Some(json!({"zone": "a"}))),
-        ("duties", "worker:report", 2, None, None),
-    ] {
-        let (key, lease) = (name.replace(':', "."), fleet.holder(name).await.unwrap().unwrap());
-        let found = (lease.owner, lease.epoch, lease.protocol, lease.preferred, lease.meta, json!(lease.acquired_at));
-        let since = sample.json(bucket, &key)["acquired_at"].as_str().unwrap().into();
-        sample.check(bucket, &[&key], found, ("n1:1".to_owned(), token, 3, preferred, meta, since));
+    // The upgrade has waited for the end of these two.
+    for (key, token, meta) in [("seat.ada", 3, None), ("node.n1", 1, Some(json!({"zone": "a"})))] {
+        let lease = sample.lease("leases", key);
+        let found = (lease.owner.unwrap(), lease.epoch, lease.protocol, lease.meta, json!(lease.acquired_at));
+        let since = sample.json("leases", key)["acquired_at"].take();
+        sample.check("leases", &[key], found, ("n1:1".to_owned(), Some(token), 3, meta, since));
     }
+    let lease = fleet.holder("worker:report").await.unwrap().unwrap();
+    let found = (lease.owner, lease.epoch, lease.protocol, lease.meta, json!(lease.acquired_at));
+    let since = sample.json("duties", "worker.report")["acquired_at"].take();
+    sample.check("duties", &["worker.report"], found, ("n1:1".to_owned(), 2, 3, None, since));
     sample.check("leases", &["seat.bob"], fleet.holder("seat:bob").await.unwrap(), None);
     sample.check("duties", &["worker.backup"], fleet.holder("worker:backup").await.unwrap(), None);
-    let seats: Vec<String> = fleet.list("seat").await.unwrap().iter().map(|seat| seat.resource.to_string()).collect();
     // The listing skips the key of the barrier.
-    sample.check("leases", &["="], seats, vec!["seat:ada".into()]);
-
-    let mut hinted = fleet.hinted("seat").await.unwrap();
-    hinted.sort();
-    assert_eq!(hinted, ["seat:ada", "seat:bob"]);
-    counters(sample, &[("seat.ada", 3), ("seat.bob", 2), ("node.n1", 1), ("worker.report", 2), ("worker.backup", 3)]);
-}
-
-/// Decodes the stored fencing counters. Only a successful claim returns one, and some of these leases are held.
-pub(crate) fn counters(sample: &Sample, tokens: &[(&str, u64)]) {
-    for (key, token) in tokens {
-        let stored = sample.payload("epochs", key);
-        let counter = EpochRecord::decode(&stored).unwrap();
-        sample.check("epochs", &[key], (counter.resource.replace(':', "."), counter.epoch), (key.to_string(), *token));
-    }
+    sample.check("leases", &["="], fleet.list("seat").await.unwrap(), vec![]);
+    assert_eq!(migration::hints(fleet, "n1").await, HintRecord::of(["ada", "bob"]));
 }
 
 async fn configuration(sample: &Sample, fleet: &Coordination) {
@@ -216,12 +202,11 @@ async fn positions(sample: &Sample, fleet: &Coordination) {
 
 /// New writes build on the stored records.
 pub(crate) async fn continue_work(fleet: &Coordination) {
-    for (name, token) in [("seat:bob", 3), ("worker:backup", 4)] {
-        let Acquire::Held(lease) = fleet.acquire(name, HOUR).await.unwrap() else { panic!("{name} was released") };
-        assert_eq!(lease.token(), token, "{name}");
+    for name in ["seat:ada", "seat:bob", "worker:backup"] {
+        migration::claim_above_older_tokens(fleet, name).await;
     }
-    let Acquire::Refused(refusal) = fleet.acquire("seat:ada", HOUR).await.unwrap() else { panic!("ada is held") };
-    assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(3) });
+    let Acquire::Refused(refusal) = fleet.acquire("worker:report", HOUR).await.unwrap() else { panic!("it is held") };
+    assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(2) });
 
     let proposal = Proposal { expect: Some("r2".into()), ..Proposal::new("r3", origin()) };
     let activation = fleet.config().activate(&proposal, "third".into(), AT).await.unwrap();

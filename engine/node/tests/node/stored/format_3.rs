@@ -14,17 +14,18 @@ use coordproto::window::{Windows, Zone};
 use crewlet::control::document::Content;
 use crewlet::local::{EventQuery, Local};
 use crewlet::seal::Keyring;
+use engine::Coordination;
 use engine::env::Env;
 use engine::slots::config::Payload;
 use engine::slots::deliveries::Delivery;
-use engine::{Acquire, Coordination};
 use jiff::Timestamp;
 use kit::provider::{Provider, Reply};
 use kit::{Node, SOON, text};
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::format_1::{counters, spent};
+use super::format_1::spent;
+use super::migration;
 use super::node::rows_by_table;
 use super::running::{column, get, start};
 use super::sample::{HOUR, Sample, path, records};
@@ -55,7 +56,7 @@ fn keyring(home: &Path) -> Keyring {
 pub(super) async fn read(format: &str) -> (Sample, Coordination, Timestamp) {
     let (sample, home) =
         (Sample::restore_for(&format!("{format}/node-buckets.jsonl"), HOUR).await, home_with(format, &FILES));
-    let (fleet, keyring) = (engine::connect_to(sample.access()).await.unwrap(), keyring(home.path()));
+    let (fleet, keyring) = (Box::pin(migration::open(&sample)).await, keyring(home.path()));
     keyring.unseal(&fleet).await.unwrap();
     assert_eq!(sample.buckets(), 24);
     let at = configuration(&sample, &fleet, &keyring).await;
@@ -82,12 +83,10 @@ async fn leases(sample: &Sample, fleet: &Coordination) {
     for (bucket, key) in seats.iter().chain(&duties) {
         let name = key.replace('.', ":");
         sample.check(bucket, &[key], fleet.holder(&name).await.unwrap(), None);
-        let Acquire::Held(lease) = fleet.acquire(&name, HOUR).await.unwrap() else { panic!("{name} is free") };
-        sample.check("epochs", &[key, "protocol.4"], lease.token(), 2);
+        migration::claim_above_older_tokens(fleet, &name).await;
     }
     let held = fleet.holder("lock:report").await.unwrap().unwrap();
     sample.check("duties", &["lock.report"], (&held.owner[..4], held.epoch), ("job:", 1));
-    counters(sample, &[("lock.report", 1)]);
 }
 
 /// Returns the time of the activation.

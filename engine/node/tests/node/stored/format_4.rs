@@ -3,13 +3,13 @@
 use coordproto::record::budget::Scope;
 use coordproto::record::charge::ChargeRecord;
 use coordproto::record::conversation::ConversationKey;
-use coordproto::record::lease::{LeaseRecord, Under};
+use coordproto::record::lease::Under;
 use coordproto::record::newest_body::Arrival;
 use coordproto::window::{Windows, Zone};
 use engine::Coordination;
 use serde_json::json;
 
-use super::format_1::{counters, spent};
+use super::format_1::spent;
 use super::format_3;
 use super::sample::{HOUR, Sample};
 
@@ -59,13 +59,11 @@ async fn leases(sample: &Sample, fleet: &Coordination, presence: u64) {
     let duties =
         ["ingress", "maintenance", "scheduler", "gauges", "integrations"].map(|it| ("duties", format!("worker.{it}")));
     for (bucket, key) in seats.iter().chain(&duties) {
-        let stored = sample.payload(bucket, key);
-        let (record, under) = (LeaseRecord::decode(&stored).unwrap(), LeaseRecord::under_in(&stored).unwrap());
+        let record = sample.lease(bucket, key);
+        let under = record.under.map(|under| *under);
         let bound = key.starts_with("seat").then(|| Under::new("n1", 1, presence));
         sample.check(bucket, &[key], (&record.owner.unwrap()[..3], record.epoch, under), ("n1:", Some(1), bound));
-        counters(sample, &[(key, 1)]);
     }
-    sample.check("epochs", &["protocol.4"], sample.json("epochs", "protocol.4"), json!({}));
     for (key, barred) in [("lock.report", false), ("lock.barred", true)] {
         let held =
             crewlet::api::leases::ListedLease::from(fleet.holder(&key.replace('.', ":")).await.unwrap().unwrap());
@@ -75,7 +73,6 @@ async fn leases(sample: &Sample, fleet: &Coordination, presence: u64) {
             (held.token, held.barred, held.value.as_deref()),
             (1, barred, barred.then_some("shard 7")),
         );
-        counters(sample, &[(key, 1)]);
     }
 }
 

@@ -1,12 +1,11 @@
 //! Reads what format 5 adds: tool calls in a history, and several open turns of one seat.
 
 use coordproto::record::journal::Entry;
-use coordproto::record::lease::LeaseRecord;
 use coordproto::window::{Windows, Zone};
 use engine::Coordination;
 use serde_json::json;
 
-use super::format_1::{counters, spent};
+use super::format_1::spent;
 use super::sample::{Sample, records};
 use super::{format_3, format_4};
 
@@ -38,9 +37,7 @@ pub(super) async fn read(format: &str, of_eve: u64) -> (Sample, Coordination) {
     let windows = Windows::at(outcome.at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
     let used = fleet.budgets().used("eve", &windows).await.unwrap();
     sample.check("budgets", &["seat=3Aeve"], spent(&used.seat), [of_eve; 3]);
-    let lease = LeaseRecord::decode(&sample.payload("leases", "seat.eve")).unwrap();
-    sample.check("leases", &["seat.eve"], lease.epoch, Some(1));
-    counters(&sample, &[("seat.eve", 1)]);
+    sample.check("leases", &["seat.eve"], sample.lease("leases", "seat.eve").epoch, Some(1));
     // A resume leaves a marker.
     sample.check("positions", &["seat_pause.eve"], fleet.pauses().get("eve").await.unwrap().is_none(), true);
     (sample, fleet)

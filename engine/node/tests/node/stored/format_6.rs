@@ -1,29 +1,27 @@
 //! Reads what format 6 adds: a program's budget, its groups of shards, an election and a held lock.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
-use coordproto::record::budget::Scope;
-use coordproto::record::lease::LeaseRecord;
-use coordproto::window::{Windows, Zone};
+use coordproto::key::{Key, KeyPrefix};
+use coordproto::record::budget::BudgetRecord;
+use coordproto::record::token_base::BASE_MIN;
+use coordproto::slot::BUDGETS;
 use engine::env::Env;
+use engine::store::Bucket;
 use engine::{Acquire, Coordination};
-use jiff::Timestamp;
-use kit::SOON;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::format_1::{counters, spent};
 use super::format_5::CONTINUED;
 use super::sample::{HOUR, Sample};
-use super::{format_3, format_5};
+use super::{format_3, format_5, migration};
+use crate::program::{self, Member, SHARDS};
 
 const FORMAT: &str = "format-6";
-
-/// When the program ran.
-const WRITTEN_AT: Timestamp = Timestamp::constant(1_799_166_350, 0);
+pub(super) const BUCKETS: &str = "format-6/node-buckets.jsonl";
 
 /// The second group renews once for each process.
 const GROUPS: [&str; 2] = ["orders", "devices"];
-const SHARDS: [&str; 4] = ["0", "1", "2", "3"];
+const GROUP_TTL: Duration = Duration::from_secs(20);
 
 /// The fencing token of the lock, and of every shard.
 const TOKEN: u64 = 3;
@@ -31,12 +29,17 @@ const TOKEN: u64 = 3;
 #[tokio::test]
 async fn format_6_buckets_read_back() {
     let (sample, fleet) = Box::pin(format_5::read(FORMAT, 56)).await;
-    lock_and_leader(&sample, &fleet).await;
-    Box::pin(budget(&sample, &fleet)).await;
-    for group in GROUPS {
-        shards(&sample, group);
-    }
+    Box::pin(read_program(&sample, &fleet)).await;
     sample.assert_all_read();
+}
+
+/// Checks what the program has left, in a migrated store.
+pub(super) async fn read_program(sample: &Sample, fleet: &Coordination) {
+    lock_and_leader(sample, fleet).await;
+    budget(sample, fleet).await;
+    for group in GROUPS {
+        shards(sample, group).await;
+    }
 }
 
 async fn lock_and_leader(sample: &Sample, fleet: &Coordination) {
@@ -46,59 +49,60 @@ async fn lock_and_leader(sample: &Sample, fleet: &Coordination) {
 
     let leader = fleet.observe("leader:api").unwrap().next().await.unwrap().unwrap();
     sample.check("duties", &["leader.api"], (leader.token, leader.value.as_deref()), (2, Some("10.0.0.2:443")));
-    counters(sample, &[("lock.export", TOKEN), ("leader.api", 2)]);
 }
 
 async fn budget(sample: &Sample, fleet: &Coordination) {
     const BUCKET: &str = "crewlet-budget-models_budgets";
-    fleet.budget("models", "Europe/Berlin").await.unwrap();
     let Err(other_zone) = fleet.budget("models", "UTC").await else { panic!("the budget has forgotten its zone") };
     sample.check(BUCKET, &["zone"], other_zone.to_string().contains("counts its days in Europe/Berlin"), true);
 
-    // A `Budget` shows only today's spend. The same counters under its prefix take a time.
-    let own = engine::connect_to(sample.access()).prefix("crewlet-budget-models").await.unwrap();
-    let windows = Windows::at(WRITTEN_AT, &Zone::parse("zone", "Europe/Berlin").unwrap()).unwrap();
-    let meters = own.budgets().meters(&windows, WRITTEN_AT).await.unwrap();
-    for (key, scope, tokens, reserved) in [
-        ("org", Scope::Org, 2130, 600),
-        ("seat=3Aada", Scope::Seat("ada".into()), 2000, 0),
-        ("seat=3Abob", Scope::Seat("bob".into()), 30, 600),
-    ] {
-        let (_, meter) = meters.iter().find(|(found, _)| *found == scope).unwrap();
-        sample.check(BUCKET, &[key], (spent(&meter.usage), meter.reserved), ([tokens; 3], reserved));
+    fleet.budget("models", "Europe/Berlin").await.unwrap();
+
+    // A `Budget` shows only today's spend, so this reads its records.
+    for (key, tokens) in [("org", 2130), ("seat=3Aada", 2000), ("seat=3Abob", 30)] {
+        let moved = KeyPrefix::budget("models").unwrap().key(&Key::parse(key).unwrap());
+        let moved = program::bucket(fleet, &BUDGETS).get(&moved).await.unwrap().unwrap().value.unwrap();
+        let slots = BudgetRecord::decode(&moved).unwrap().slots;
+        assert_eq!([slots.day.spent, slots.week.spent, slots.month.spent], [tokens; 3], "{key}");
+        // The whole record has the open reservation too.
+        sample.check(BUCKET, &[key], serde_json::from_slice::<Value>(&moved).unwrap(), sample.json(BUCKET, key));
+        migration::assert_closed(sample, BUCKET, key).await;
     }
 }
 
 /// The program has crashed. Its shards last for seconds, so this decodes them instead of asking for their holder.
-fn shards(sample: &Sample, group: &str) {
+async fn shards(sample: &Sample, group: &str) {
     let leases = format!("crewlet-group-{group}_leases");
     let epochs = format!("crewlet-group-{group}_epochs");
     for key in SHARDS.iter().map(|shard| format!("seat.{shard}")).chain(["node.relay".to_owned()]) {
-        let stored = sample.payload(&leases, &key);
-        let token = LeaseRecord::decode(&stored).unwrap().epoch;
-        let is_bound = LeaseRecord::under_in(&stored).unwrap().is_some();
-        sample.check(&leases, &[&key], (token, is_bound), (Some(TOKEN), group == "devices" && key != "node.relay"));
+        let lease = sample.lease(&leases, &key);
+        let is_bound = group == "devices" && key != "node.relay";
+        sample.check(&leases, &[&key], (lease.epoch, lease.under.is_some()), (Some(TOKEN), is_bound));
         sample.check(&epochs, &[&key], sample.json(&epochs, &key)["epoch"].as_u64(), Some(TOKEN));
+        migration::assert_closed(sample, &epochs, &key).await;
     }
     sample.check(&epochs, &["protocol.4"], sample.json(&epochs, "protocol.4"), json!({}));
 }
 
 #[tokio::test]
-async fn format_6_program_takes_over_the_shards_with_higher_tokens() {
+async fn format_6_program_takes_over_the_shards_after_their_ttl_with_higher_tokens() {
     let env = Env::system();
-    let sample = Sample::restore(&format!("{FORMAT}/node-buckets.jsonl")).await;
-    let program = engine::connect_to(sample.access()).leases_only().await.unwrap();
+    let restored_after = env.now();
+    let sample = Sample::restore(BUCKETS).await;
+    sample.expire_older_processes().await;
+    let store = engine::connect_to(sample.access()).leases_only().await.unwrap();
     let take_all = async |group: &str| {
-        let mut member = program.shards(group, SHARDS).await.unwrap();
-        let mut held = BTreeMap::new();
-        while held.len() < SHARDS.len() {
-            let shard = member.next().await;
-            assert!(shard.token() > TOKEN, "{group} {}: token {}", shard.name(), shard.token());
-            held.insert(shard.name().to_owned(), shard);
-        }
+        let member = Member::holding_all(store.shards(group, SHARDS).await.unwrap()).await;
+        assert!(env.now().since(restored_after) >= GROUP_TTL, "{group}: the older shards were still live");
+        program::assert_all_above(&member.tokens(), &[BASE_MIN]);
     };
-    let all = futures_util::future::join_all(GROUPS.map(|group| Box::pin(take_all(group))));
-    env.within(env.now() + SOON, all).await.expect("the crashed program's shards expire");
+    futures_util::future::join_all(GROUPS.map(|group| Box::pin(take_all(group)))).await;
+
+    let names = sample.client().request("$JS.API.STREAM.NAMES", "".into()).await.unwrap();
+    let names: Value = serde_json::from_slice(&names.payload).unwrap();
+    let mut left = Vec::from_iter(names["streams"].as_array().unwrap().iter().filter_map(Value::as_str));
+    left.retain(|stream| stream.contains("-group-"));
+    assert_eq!(left, ["KV_crewlet-group-devices_epochs", "KV_crewlet-group-orders_epochs"]);
 }
 
 #[tokio::test]

@@ -18,7 +18,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::format_1::{counters, spent};
+use super::format_1::spent;
+use super::migration;
 use super::sample::{AT, HOUR, LATER, Sample, path, records};
 
 pub(crate) const BUCKETS: &str = "format-2/node-buckets.jsonl";
@@ -75,7 +76,7 @@ fn secret(name: &str, sealed: &[u8]) -> String {
 #[tokio::test]
 async fn format_2_node_buckets_read_back() {
     let sample = Sample::restore_for(BUCKETS, HOUR).await;
-    let fleet = engine::connect_to(sample.access()).await.unwrap();
+    let fleet = Box::pin(migration::open(&sample)).await;
     assert_eq!(sample.buckets(), 24);
     leases(&sample, &fleet).await;
     configuration(&sample, &fleet).await;
@@ -95,10 +96,7 @@ async fn leases(sample: &Sample, fleet: &Coordination) {
     ] {
         let name = key.replace('.', ":");
         sample.check(bucket, &[key], fleet.holder(&name).await.unwrap(), None);
-        counters(sample, &[(key, 1)]);
-        let engine::Acquire::Held(lease) = fleet.acquire(&name, HOUR).await.unwrap() else { panic!("{name} is free") };
-        // The key of the protocol has no content. It must not block a claim.
-        sample.check("epochs", &[key, "protocol.3"], lease.token(), 2);
+        migration::claim_above_older_tokens(fleet, &name).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use coordproto::record::token_base::BASE_MIN;
 use kit::provider::{Provider, Reply};
 use kit::{Node, SOON, free_port, text};
 use reqwest::Method;
@@ -73,7 +74,7 @@ async fn format_2_node_starts_and_continues_its_work() {
     keyring().unseal(&fleet).await.unwrap();
     let history = async || fleet.histories().get(("ada", None)).await.unwrap().unwrap().record;
     node.wait(SOON).until("the turn ends", async || history().await.exchanges.len() == 3).await;
-    assert!(history().await.token > 1, "the fencing token is higher than the stored one");
+    assert!(history().await.token > BASE_MIN, "the fencing token is higher than the stored one");
     let request = &provider.requests()[0];
     assert_eq!((&*request.key, request.last().lines().last()), ("test-llm-key", Some("waiting message")));
     let messages = request.body["messages"].to_string();

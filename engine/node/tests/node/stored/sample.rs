@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use async_nats::{Client, HeaderMap};
+use coordproto::record::lease::LeaseRecord;
 use engine::broker::{Access, Cluster, Settings};
 use engine::env::Env;
 use engine::slots::table::Row;
@@ -28,8 +29,12 @@ pub(crate) fn path(file: &str) -> PathBuf {
 }
 
 /// A bucket is a slot of the fleet, or has its whole name, such as `crewlet-group-orders_leases`.
-fn subject(bucket: &str, key: &str) -> String {
-    if bucket.starts_with("crewlet-") { format!("$KV.{bucket}.{key}") } else { format!("$KV.crewlet_{bucket}.{key}") }
+fn whole_name(bucket: &str) -> String {
+    if bucket.starts_with("crewlet-") { bucket.to_owned() } else { format!("crewlet_{bucket}") }
+}
+
+pub(crate) fn subject(bucket: &str, key: &str) -> String {
+    format!("$KV.{}.{key}", whole_name(bucket))
 }
 
 pub(crate) fn records<R>(rows: Vec<Row<R>>) -> Vec<R> {
@@ -56,6 +61,7 @@ struct Message {
 /// A sample in a broker of its own.
 pub(crate) struct Sample {
     broker: Cluster,
+    client: Client,
     streams: Vec<Stream>,
     /// The subjects that no check has named yet.
     unread: Mutex<BTreeSet<String>>,
@@ -87,11 +93,44 @@ impl Sample {
             stream.restore(&client).await;
         }
         let subjects = streams.iter().flat_map(|stream| &stream.messages).map(|message| message.subject.clone());
-        Sample { unread: Mutex::new(subjects.collect()), broker, streams }
+        Sample { unread: Mutex::new(subjects.collect()), broker, client, streams }
     }
 
     pub(crate) fn access(&self) -> Access {
         self.broker.access().clone()
+    }
+
+    /// A client that bypasses the library.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Sends a request about a bucket's stream, such as `INFO`.
+    pub(crate) async fn api(&self, verb: &str, bucket: &str, body: &Value) -> Value {
+        let subject = format!("$JS.API.STREAM.{verb}.KV_{}", whole_name(bucket));
+        request(&self.client, &subject, &BTreeMap::new(), body.to_string().into()).await
+    }
+
+    /// Removes the seats and presences that were live when the sample was taken, as their TTL would.
+    pub(crate) async fn expire_older_processes(&self) {
+        for key in self.keys("leases").filter(|key| *key != "=") {
+            if self.json("leases", key)["owner"].is_string() {
+                self.api("PURGE", "leases", &json!({"filter": subject("leases", key)})).await;
+            }
+        }
+    }
+
+    /// The keys that the sample has in a bucket.
+    pub(crate) fn keys(&self, bucket: &str) -> impl Iterator<Item = &str> {
+        let start = subject(bucket, "");
+        self.messages().filter_map(move |message| message.subject.strip_prefix(&start))
+    }
+
+    /// The stored record of a lease.
+    #[track_caller]
+    pub(crate) fn lease(&self, bucket: &str, key: &str) -> LeaseRecord {
+        let message = self.message(bucket, key);
+        LeaseRecord::decode(&message.payload(), message.seq).unwrap()
     }
 
     /// How many buckets the fleet has, without those of groups and budgets.
@@ -122,10 +161,8 @@ impl Sample {
     /// The key in `bucket` that starts with `prefix`, for a key with a random end.
     #[track_caller]
     pub(crate) fn key(&self, bucket: &str, prefix: &str) -> &str {
-        let bucket = subject(bucket, "");
-        let keys = self.messages().filter_map(|message| message.subject.strip_prefix(&bucket));
-        let keys: Vec<&str> = keys.filter(|key| key.starts_with(prefix)).collect();
-        assert_eq!(keys.len(), 1, "{bucket}{prefix}: {keys:?}");
+        let keys: Vec<&str> = self.keys(bucket).filter(|key| key.starts_with(prefix)).collect();
+        assert_eq!(keys.len(), 1, "{bucket} {prefix}: {keys:?}");
         keys[0]
     }
 

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use coordproto::record::token_base::BASE_MIN;
 use kit::{Node, TOKEN, free_port};
 use serde_json::json;
 use tokio::process::Command;
@@ -42,8 +43,13 @@ async fn python(name: &str, api: &str) -> (Option<i32>, String, String) {
     run("python3", &example("python").replace("lock:report", name), &[], api).await
 }
 
-fn steps(token: u64) -> String {
-    (0..3).map(|step| format!("step {step} with fencing token {token}\n")).collect::<Vec<_>>().concat()
+/// Runs the Python example, which must work all its steps under one fencing token. Returns that token.
+async fn token_of_all_steps(name: &str, api: &str) -> u64 {
+    let ended = python(name, api).await;
+    let token = ended.1.split_whitespace().last().unwrap_or_default();
+    let steps = (0..3).map(|step| format!("step {step} with fencing token {token}\n")).collect::<Vec<_>>().concat();
+    assert_eq!(ended, (Some(0), steps, String::new()));
+    token.parse().unwrap()
 }
 
 /// Addresses that give no trustworthy answer: a relay that answers 503, and a port without a node.
@@ -64,7 +70,8 @@ async fn curl_example_works_only_after_a_yes_and_only_in_its_time() {
     let (node, _fleet, _dir) = single().await;
     let yes = async {
         let ended = shell("lock:report", "echo $CREWLET_TOKEN; exit 7", &node.url).await;
-        assert_eq!(ended, (Some(7), "1\n".to_owned(), String::new()));
+        assert_eq!((ended.0, &*ended.2), (Some(7), ""), "{ended:?}");
+        assert!(ended.1.trim().parse::<u64>().unwrap() > BASE_MIN, "jq keeps all digits: {ended:?}");
         assert!(!held(&node).await.contains(&"lock:report".to_owned()), "it releases the lease");
     };
     let no = async {
@@ -99,9 +106,8 @@ async fn curl_example_works_only_after_a_yes_and_only_in_its_time() {
 async fn python_example_works_only_after_a_yes_and_only_in_its_time() {
     let (node, _fleet, _dir) = single().await;
     let yes = async {
-        for token in [1, 2] {
-            assert_eq!(python("lock:report", &node.url).await, (Some(0), steps(token), String::new()));
-        }
+        let first = token_of_all_steps("lock:report", &node.url).await;
+        assert!(token_of_all_steps("lock:report", &node.url).await > first);
         assert!(!held(&node).await.contains(&"lock:report".to_owned()), "it releases the lease");
     };
     let no = async {
@@ -125,7 +131,7 @@ async fn python_example_works_only_after_a_yes_and_only_in_its_time() {
             _ => Step::Pass,
         };
         let relay = Relay::start(&node, plan).await;
-        assert_eq!(python("renewed", &relay.url).await, (Some(0), steps(1), String::new()));
+        token_of_all_steps("renewed", &relay.url).await;
         assert_eq!(relay.actions()[..2], ["acquire", "renew"]);
     };
     let lost = async {

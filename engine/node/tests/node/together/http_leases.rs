@@ -234,7 +234,7 @@ async fn curl_commands_of_the_manual_hold_a_lease_and_charge_once() {
     let output = shell.env("CREWLET_API", &node.url).env("CREWLET_API_TOKEN", &node.token).output().await.unwrap();
     assert!(output.status.success(), "{output:?}");
     let replies: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().flatten().collect();
-    assert_eq!((&replies[0]["token"], &replies[1]), (&json!(1), &json!({"name": "lock:report", "token": 1})));
+    assert_eq!(replies[1], json!({"name": "lock:report", "token": replies[0]["token"].as_u64().unwrap()}));
     assert_eq!(Vec::from_iter(replies[2..6].iter().map(|reply| &reply["seat"][2]["spent"])), [1200; 4]);
     assert_eq!(node.reply("/budgets/spent").await["company"][2]["spent"], 1200 + 1730);
 }

@@ -33,10 +33,15 @@ async fn ends(child: Child, code: i32, words: &str) -> String {
     text
 }
 
+fn token_in(printed: &str) -> u64 {
+    printed.lines().find_map(|line| line.strip_prefix("token=")).unwrap().parse().unwrap()
+}
+
 /// Runs a command that prints its token, and asserts as [`ends`].
 async fn tried(api: &str, args: &str, code: i32, words: &str) {
     let text = ends(lock(api, args, "echo token=$CREWLET_TOKEN").spawn().unwrap(), code, words).await;
     assert_eq!(text.contains("token="), code == 0, "{text}");
+    assert!(code != 0 || token_in(&text) > 0, "{text}");
 }
 
 /// Starts a command that works until its input ends, and waits until it runs.
@@ -77,7 +82,7 @@ async fn lock_through_a_node_and_at_its_brokers_exclude_each_other() {
     fleet.files[0]["stream"] = json!({"type": "nats", "urls": [url]});
     let node = fleet.start_all().await.remove(0);
     let (api, direct) = (&node.url, format!("job --url {url}"));
-    ends(lock(api, "job", "echo token=$CREWLET_TOKEN; exit 7").spawn().unwrap(), 7, "token=1\n").await;
+    let first = ends(lock(api, "job", "echo token=$CREWLET_TOKEN; exit 7").spawn().unwrap(), 7, "token=").await;
 
     let through_node = holding(api, "job").await;
     tried(api, &direct, 123, "lock:job").await;
@@ -93,9 +98,8 @@ async fn lock_through_a_node_and_at_its_brokers_exclude_each_other() {
         ends(at_brokers, 0, "").await
     });
     let Acquire::Held(lease) = library.acquire("lock:job", ROUTED).await.unwrap() else { panic!("it is released") };
-    // The waiter that gave up has taken a token ahead, which may stay unused.
-    let token: u64 = printed.lines().find_map(|line| line.strip_prefix("token=")).unwrap().parse().unwrap();
-    assert!(token > 3 && lease.token() == token + 1, "{token}, then {}", lease.token());
+    let tokens = [token_in(&first), token_in(&printed), lease.token()];
+    assert!(tokens.is_sorted_by(|earlier, later| earlier < later), "{tokens:?}");
     tried(api, "job", 123, "lock:job").await;
 
     // Only the brokers grant the class `worker`, so the status shows the way.
@@ -119,7 +123,7 @@ async fn lock_without_a_definite_answer_never_says_held() {
     let (node, _fleet, dir) = single().await;
     let api = &node.url;
     tried(&nowhere(), "a", 124, "no node answers").await;
-    tried(api, &format!("a --api {} --api {api}", nowhere()), 0, "token=1\n").await;
+    tried(api, &format!("a --api {} --api {api}", nowhere()), 0, "token=").await;
     tried(api, "a --ttl 4h", 2, "ttl").await;
     ends(lock(api, "a", "true").env("CREWLET_API_TOKEN", "wrong").spawn().unwrap(), 2, "CREWLET_API_TOKEN").await;
     tried(api, "a --api-ca /absent.pem", 2, "--api-ca /absent.pem").await;
@@ -129,7 +133,7 @@ async fn lock_without_a_definite_answer_never_says_held() {
     fs::write(dir.path().join("crewlet/api-token"), TOKEN).unwrap();
     let mut local = lock(api, "a", "true");
     ends(local.env_remove("CREWLET_API_TOKEN").env("XDG_DATA_HOME", dir.path()).spawn().unwrap(), 0, "").await;
-    tried(api, "dir/é.1", 0, "token=1\n").await;
+    tried(api, "dir/é.1", 0, "token=").await;
 
     let through = async |plan: fn(&str, usize) -> Step, args: &str, code: i32, words: &str| {
         let relay = Relay::start(&node, plan).await;
@@ -139,7 +143,7 @@ async fn lock_without_a_definite_answer_never_says_held() {
         0 => Step::Answer(409, json!({"error": "held", "detail": "ada holds it", "holder": "ada", "token": 1})),
         _ => Step::Answer(503, unavailable(false)),
     };
-    // The repeat gets the token of the attempt in doubt.
+    // The attempt in doubt holds the lease, and its repeat is not refused.
     let doubt_once = |action: &str, before| if (action, before) == ("acquire", 0) { Step::Doubt } else { Step::Pass };
     // Counted from the reply, this lease would leave time to work.
     let late = |_: &str, _| Step::Late(Duration::from_millis(600), 900);
@@ -150,7 +154,7 @@ async fn lock_without_a_definite_answer_never_says_held() {
             through(|_, _| Step::Answer(503, unavailable(false)), "b", 124, "the brokers are away\n"),
             through(refused_then_unknown, "b --wait 3s", 124, "unknown"),
             through(|_, _| Step::Doubt, "c", 124, "may stay held"),
-            through(doubt_once, "d", 0, "token=1\n"),
+            through(doubt_once, "d", 0, "token="),
             through(late, "e --ttl 1s", 124, "unknown"),
         )
     })

@@ -21,7 +21,7 @@ async fn renewal_of_many_answers_each_in_order_up_to_its_limits() {
     for part in 0..101 {
         held.push(post(&node, &format!("part:{part:01000}/acquire"), &json!({"ttl_ms": 600_000})).await.1);
     }
-    held[7]["token"] = json!(2);
+    held[7]["token"] = json!(held[7]["token"].as_u64().unwrap() + 1);
     let renew = async |leases: &[Value]| post(&node, "renew", &json!({"leases": leases})).await;
     let (status, reply) = renew(&held[..100]).await;
     assert_eq!((status, &reply["leases"][7]["refusal"]["error"]), (200, &json!("not_held")));
@@ -52,22 +52,26 @@ async fn operator_lists_bars_and_ends_leases() {
     let fleet = Fleet::in_memory(dir.path());
     let node = fleet.start_all().await.remove(0);
     let (_, lease) = post(&node, "a/acquire", &json!({"ttl_ms": 600_000, "holder": "ann", "value": "port 80"})).await;
-    leases(&node, "bar a 2", 3, &["no holder has the token 2", "held by ann"]).await;
-    leases(&node, "end a 1", 2, &["--force", "only the fencing token"]).await;
+    let token = lease["token"].as_u64().unwrap();
+    let other = token + 1;
+    leases(&node, &format!("bar a {other}"), 3, &[&format!("no holder has the token {other}"), "held by ann"]).await;
+    leases(&node, &format!("end a {token}"), 2, &["--force", "only the fencing token"]).await;
     leases(&node, "--class other bar a 1", 2, &["--class"]).await;
     for args in ["bar worker:a 1", "end seat:a 1 --force"] {
         leases(&node, args, 2, &["the fleet's own"]).await;
     }
-    leases(&node, "", 0, &["lock:a", "ann", "held", "port 80"]).await;
+    leases(&node, "", 0, &["lock:a", "ann", "held", "port 80", &token.to_string()]).await;
     leases(&node, "--class node", 0, &["node:"]).await;
 
-    leases(&node, "bar a 1", 0, &["lock:a is barred"]).await;
+    leases(&node, &format!("bar a {token}"), 0, &["lock:a is barred"]).await;
     leases(&node, "", 0, &["ann", "barred", "port 80"]).await;
     let (status, refusal) = post(&node, "a/renew", &lease).await;
     assert_eq!(json!([status, refusal["error"], refusal["holder"]]), json!([409, "not_held", "ann"]));
-    leases(&node, "end a 1 --force", 0, &["has ended", "only the fencing token"]).await;
+    leases(&node, &format!("end a {token} --force"), 0, &["has ended", "only the fencing token"]).await;
 
     let command = holding(&node.url, "a --ttl 6s").await;
-    assert_eq!(post(&node, "a/bar", &json!({"token": 2})).await.0, 200);
+    let next = node.reply("/leases/a").await["lease"]["token"].as_u64().unwrap();
+    assert!(next > token, "{next} after {token}");
+    assert_eq!(post(&node, "a/bar", &json!({"token": next})).await.0, 200);
     is_ended(command, 125, "an operator has barred").await;
 }

@@ -29,9 +29,16 @@ impl<'a> Example<'a> {
         Example(node, child, lines)
     }
 
-    async fn prints(&mut self, start: &str) {
-        let printed = async { while !self.2.next_line().await.unwrap().expect(start).starts_with(start) {} };
-        self.0.env.within(self.0.env.now() + ROUTED, printed).await.expect(start);
+    /// Waits for a line with this start, and returns its rest.
+    async fn prints(&mut self, start: &str) -> String {
+        let printed = async {
+            loop {
+                if let Some(rest) = self.2.next_line().await.unwrap().expect(start).strip_prefix(start) {
+                    return rest.to_owned();
+                }
+            }
+        };
+        self.0.env.within(self.0.env.now() + ROUTED, printed).await.expect(start)
     }
 
     fn interrupt(&self) {
@@ -46,11 +53,11 @@ async fn election_example_shows_each_leader_and_then_unknown() {
     let mut observer = Example::start(&node, &["election.py"]);
     observer.prints("leader: none").await;
     let mut first = Example::start(&node, &["election.py", "ann:80"]);
-    first.prints("leading with fencing token 1").await;
+    let token: u64 = first.prints("leading with fencing token ").await.parse().unwrap();
     let mut second = Example::start(&node, &["election.py", "bob:80"]);
     observer.prints("leader: ann:80").await;
     for (path, status, field, expected) in [
-        ("/leases/leader:api", 200, "/lease/token", json!(1)),
+        ("/leases/leader:api", 200, "/lease/token", json!(token)),
         ("/leases/other", 200, "/lease", Value::Null),
         ("/leases/seat:ada", 400, "/error", json!("reserved_class")),
         ("/leases?class=seat&wait=1", 200, "/leases", json!([])),

@@ -71,6 +71,7 @@ async fn lone_node_keeps_everything_and_becomes_one_of_three() {
     until_turns(&node, 1).await;
     run(&node, "seats,pause,ada,--why,upgrade", "").await;
     run(&node, "seats,send,ada,waits for the upgrade", "").await;
+    run_released_program(&node).await;
     let epoch = async |node: &Node| node.reply("/health").await["applied_epoch"].as_u64().unwrap();
     let revision = async |node: &Node| node.reply("/config/revisions").await["revisions"][0]["id"].take();
     let (applied, spend) = ((epoch(&node).await, revision(&node).await), node.reply("/budgets").await);
@@ -99,6 +100,7 @@ async fn lone_node_keeps_everything_and_becomes_one_of_three() {
     assert_eq!(n3.reply("/budgets").await, spend);
     assert_company_and_secret(&n3).await;
     assert!(epoch(&n3).await > applied.0);
+    Box::pin(program_continues(&n3)).await;
     let is_paused = |told: &str| told.lines().any(|line| line.contains("paused") && line.contains("upgrade"));
     n3.until_told(&["explain", "seat", "ada"], "", |exit, told| exit == 0 && is_paused(told)).await;
     assert_eq!(provider.requests().len(), before, "the paused seat worked");
@@ -110,13 +112,17 @@ async fn lone_node_keeps_everything_and_becomes_one_of_three() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the last release: .ci/long upgrade"]
-async fn broker_keeps_its_url_and_its_fencing_counter() {
-    let (dir, mut first) = (tempfile::tempdir().unwrap(), None);
-    for (program, token) in [(released(), "1"), (crate::CREWLET.into(), "2")] {
-        let broker = broker(&program, &dir.path().join(token), "1").await;
-        assert_eq!(*first.get_or_insert_with(|| broker.url.clone()), broker.url);
+async fn broker_keeps_its_url_and_its_tokens_rise() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut first_url = None;
+    let mut tokens = Vec::new();
+    for (program, home) in [(released(), "old"), (crate::CREWLET.into(), "new")] {
+        let broker = broker(&program, &dir.path().join(home), "1").await;
+        assert_eq!(*first_url.get_or_insert_with(|| broker.url.clone()), broker.url);
         let lock = ["lock", "job", "--url", &broker.url, "--", "printenv", "CREWLET_TOKEN"];
-        assert_eq!(kit::run(text(&program), &lock, &[], "").await.1.lines().next(), Some(token));
+        let printed = kit::run(text(&program), &lock, &[], "").await.1;
+        tokens.push(printed.lines().next().unwrap().parse::<u64>().unwrap());
         stop(broker).await;
     }
+    assert!(tokens[0] < tokens[1], "{tokens:?}");
 }

@@ -148,7 +148,7 @@ impl Upgrade {
 
     /// A node that stops after the others has no quorum for its releases, so its tenures end with its process.
     fn check_tenures(&self, calls: &Calls, upgraded_at: Timestamp) {
-        for event in ["seat_lease_lost", "seat_claims_blocked_by_older_protocol", "lease_counter_went_back"] {
+        for event in ["seat_lease_lost", "bucket_lost"] {
             assert_eq!(self.logged(event).iter().find(|line| line.at > upgraded_at), None, "{event}");
         }
         let (claims, releases) = (self.logged("seat_claimed"), self.logged("seat_released"));

@@ -1,0 +1,46 @@
+//! A user with only the rights that `docs/operating/nats-external.md` lists.
+
+use std::fs;
+use std::time::Duration;
+
+use coordproto::api::requests::{Storage, StreamConfig};
+use engine::env::Env;
+use kit::SOON;
+
+use super::{JETSTREAM, Server, connect};
+use crate::program::{self, GROUP, SHARDS};
+
+const RESTRICTED_USER: &str = r#"no_auth_user: ann
+authorization { timeout: 60, users: [{ user: ann, password: hush, permissions: {
+    publish: ["$KV.>", "$JS.API.>", "$JS.FC.>", "_CREWLET.>", "crewlet.>", "_INBOX.>"]
+    subscribe: ["_CREWLET.>", "crewlet.>", "_INBOX.>"]
+} }] }"#;
+
+#[tokio::test]
+async fn restricted_user_upgrades_the_store_and_hands_shards_over_without_a_refused_message() {
+    let dir = tempfile::tempdir().unwrap();
+    let env = Env::system();
+    let server = Server::start(dir.path(), "nats", &format!("{JETSTREAM}\n{RESTRICTED_USER}")).await;
+    let link = connect(None, std::slice::from_ref(&server.url)).await;
+    for older in ["crewlet_epochs", "crewlet-group-orders_epochs", "crewlet-group-orders_leases"] {
+        let age = Duration::from_secs(if older.ends_with("leases") { 45 } else { 0 });
+        link.create_stream(&StreamConfig::bucket(older, age, Storage::File, 1), link.deadline()).await.unwrap();
+    }
+    link.publish("$KV.crewlet_epochs.seat.ada", r#"{"epoch":3,"preferred":"n1"}"#.into()).await.unwrap();
+
+    let start = async || engine::connect(&server.url).leases_only().await.unwrap();
+    let first = start().await;
+    let second = start().await;
+    // Only the members' messages can move a shard before the end of this TTL.
+    let join = async |store: &engine::Coordination| store.shards(GROUP, SHARDS).ttl(SOON * 10).await.unwrap();
+    let leaving = program::Member::holding_all(join(&first).await).await;
+    let staying = join(&second).await;
+    env.within(env.now() + SOON, leaving.first_recall()).await.expect("the placer hears of the second member");
+    let before = leaving.leave().await;
+    let after = program::Member::holding_all(staying).await.leave().await;
+
+    program::assert_all_above(&after, &before);
+    assert_eq!(program::charge(&second, 7).await, 7);
+    let log = fs::read_to_string(&server.log).unwrap();
+    assert!(!log.contains("Violation"), "{log}");
+}

@@ -8,8 +8,10 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
 use coordproto::key::Key;
 use coordproto::slot::Slot;
+use engine::store::counting::Calls;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::{Bucket, Expect, Put, Store, Write};
+use parking_lot::Mutex;
 
 use crate::{Fixture, eventually};
 
@@ -38,6 +40,38 @@ pub(crate) fn counted<S: Store>(t: &Fixture<S>) -> (Faulty<S>, Arc<AtomicUsize>)
         Fault::None
     });
     (store, asked)
+}
+
+/// The requests for the records of one class. It leaves out the checks of a base, whose number depends on the time.
+pub(crate) struct ClassCalls(Arc<Mutex<Calls>>);
+
+impl ClassCalls {
+    /// A store that counts its reads, batched reads and writes for each of these classes.
+    pub(crate) fn count<S: Store, const N: usize>(
+        t: &Fixture<S>,
+        classes: [&'static str; N],
+    ) -> (Faulty<S>, [ClassCalls; N]) {
+        let counts = classes.map(|_| Arc::<Mutex<Calls>>::default());
+        let results = counts.clone().map(ClassCalls);
+        let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
+            if let Some(place) = classes.iter().position(|class| call.about.split('.').next() == Some(class)) {
+                let mut calls = counts[place].lock();
+                match call.verb {
+                    Verb::Read => calls.read += 1,
+                    Verb::Copy => calls.copy += 1,
+                    Verb::Put => calls.put += 1,
+                    _ => {}
+                }
+            }
+            Fault::None
+        });
+        (store, results)
+    }
+
+    /// The requests since the last call.
+    pub(crate) fn take(&self) -> Calls {
+        std::mem::take(&mut self.0.lock())
+    }
 }
 
 /// A store that injects this fault into every call.

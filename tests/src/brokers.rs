@@ -107,7 +107,7 @@ impl Brokers {
     /// Lease configuration for buckets whose names begin with `prefix`, replicated on every member, with this lease TTL.
     pub fn config(&self, prefix: &str, ttl: Duration) -> Config {
         let replicas = u8::try_from(self.members().len()).expect("a few members");
-        Config { prefix: prefix.to_owned(), lease_ttl: ttl, replicas, ..Config::default() }
+        Config { prefix: prefix.to_owned(), lease_ttl: ttl, replicas }
     }
 
     /// Leases over `store`.

@@ -24,9 +24,6 @@ use tokio::task::block_in_place;
 /// How long to wait for a condition before the test fails.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a check of the protocol gate also serves later claims.
-pub const GATE_CLEAR_FOR: Duration = Duration::from_millis(250);
-
 /// The environment of one case.
 pub struct Fixture<S> {
     /// The clock and the randomness.
@@ -104,11 +101,6 @@ impl<S: Store> Fixture<S> {
     /// Leases with this TTL.
     pub async fn leases_of(&self, lease_ttl: Duration) -> Leases<S> {
         self.leases_with(Config { lease_ttl, ..self.config() }).await
-    }
-
-    /// Leases of this protocol version.
-    pub async fn leases_at(&self, protocol: u32) -> Leases<S> {
-        self.leases_with(Config { protocol, ..self.config() }).await
     }
 
     /// Leases with this configuration.

@@ -14,8 +14,6 @@ mod rows;
 mod watched;
 
 pub use brokers::Brokers;
-pub use fixture::{
-    DELIVER, Fixture, GATE_CLEAR_FOR, answers_at_once, class, eventually, held, list, refused, resource, terms, watch,
-};
+pub use fixture::{DELIVER, Fixture, answers_at_once, class, eventually, held, list, refused, resource, terms, watch};
 pub(crate) use fixture::{before_it_goes_on, behind_once};
 pub use watched::Watched;

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 mod arms;
+mod lease_terms;
 
 /// Lists the cases once, and generates a test for each on every arm.
 macro_rules! contract {
@@ -109,20 +110,22 @@ contract! {
         watch_with_a_cut_off_leader_begins_with_every_pause
     }
     lease_claim {
-        a_fresh_resource_is_granted_at_epoch_one
+        fresh_resource_is_granted_and_reads_as_held
         a_free_resource_reads_as_none
         a_peer_is_refused_and_told_by_whom
         the_holders_own_claim_again_keeps_its_epoch
-        a_released_resource_is_granted_at_the_next_epoch
-        a_lapsed_resource_is_granted_at_the_next_epoch
+        released_resource_is_granted_with_a_higher_token
+        lapsed_resource_is_granted_with_a_higher_token
         a_live_lease_is_never_stolen
         a_duty_may_last_three_hours_and_no_longer
         a_short_lease_ends_at_its_own_deadline
         awkward_names_survive_the_trip
         bad_arguments_are_refused_before_any_write
-        hints_and_meta_are_kept_until_replaced
+        claim_replaces_the_stored_meta
+        hints_are_kept_until_a_later_record_replaces_them
+        claim_expects_no_record_or_what_its_process_saw_last
         a_class_lists_its_live_leases
-        thirty_two_at_once_have_one_winner_at_epoch_one
+        thirty_two_claims_at_once_have_one_winner
         sixteen_claims_of_one_owner_share_one_epoch
         no_epoch_is_given_to_two_owners
     }
@@ -139,7 +142,6 @@ contract! {
         a_former_holder_touches_nothing
         a_burst_answers_for_every_lease
         what_does_not_decode_is_unknown_and_never_free
-        a_counter_never_starts_again
         a_removed_lease_reads_as_free
         renewal_through_an_older_handle_keeps_the_newer_terms
         lease_at_its_holders_bound_is_given_back
@@ -156,7 +158,7 @@ contract! {
         seats_of_a_lost_presence_stay_lost_under_the_next
         release_under_a_live_presence_is_repeated_until_it_is_stored
         conflict_and_new_status_keep_the_seat_bound
-        claims_after_a_look_ahead_read_no_seat
+        burst_for_the_seats_of_a_dead_node_reads_them_in_one_batch
         many_seats_are_bound_by_their_first_renewal
         process_from_before_the_binding_sees_a_lease_end_at_its_ttl
     }
@@ -166,33 +168,16 @@ contract! {
         many_released_seats_are_read_together
         claims_after_a_burst_with_a_timeout_are_not_sent
     }
-    lease_two_writes {
-        seat_has_its_epoch_in_the_counter_until_its_next_write
-        claim_guesses_what_the_last_one_found
-        concurrent_claims_share_a_later_check_of_the_gate
-        check_of_the_gate_serves_the_claims_of_the_next_moment
-        deadline_counts_from_the_win_and_not_from_the_bump
-        bump_after_the_records_end_grants_nothing
-        epoch_of_another_claim_is_not_shown
-        late_bump_under_a_lease_in_two_writes_changes_no_epoch
-        late_bump_of_a_claim_given_back_gives_no_token_twice
-        replaced_claim_of_the_same_owner_cannot_end_with_its_bump
-        listing_with_stale_counters_is_never_short
-        record_without_an_epoch_belongs_to_its_claim_alone
-        old_node_that_joins_later_shares_the_seats
-        claims_take_two_writes_again_when_the_old_build_is_gone
-    }
-    version_gate {
-        an_older_lease_closes_the_gate
-        the_gate_is_about_seats
-        a_holder_outranks_the_gate
-        gate_closes_at_once_for_an_older_build_that_comes_later
-        the_gate_sees_every_lease_written_before
-        the_gates_cost_does_not_grow
-        a_protocol_out_of_use_is_retired
-        a_build_that_just_came_retires_nothing
-        a_retirement_that_cannot_be_done_holds_nobody_back
-        gate_stays_closed_though_a_stale_replica_names_a_newer_holder
+    lease_tokens {
+        claim_stores_its_base_and_every_later_write_its_token
+        name_of_a_lease_leaves_no_key_in_epochs
+        former_tenure_does_not_renew_the_next_claim_of_its_owner
+        claim_over_a_removal_marker_opens_the_base_again
+        record_with_a_token_above_the_base_forces_a_higher_base
+        no_token_reaches_two_to_the_53
+        rollback_stores_at_least_the_token_that_it_replaces
+        base_of_a_later_protocol_is_a_final_error
+        missing_base_is_a_final_error_until_a_new_handle_creates_it
     }
     opening {
         the_first_nodes_ttl_is_in_force
@@ -209,15 +194,13 @@ contract! {
         many_acquired_leases_renew_themselves_and_keep_their_places
         many_leases_under_a_presence_must_be_seats
         dropped_call_for_many_leases_releases_those_it_got
-        wait_for_a_free_lock_takes_two_writes
-        wait_for_after_a_cancelled_one_reads_once
+        wait_for_a_free_lock_takes_one_write
         dropped_lease_is_released
         second_task_of_a_process_is_refused
         lost_resolves_in_time_when_the_store_is_silent
         watch_answers_when_the_holders_change
         broadcast_reaches_every_node_that_listens
         lease_after_a_leap_of_the_clock_is_renewed_at_once
-        seat_gets_its_token_into_its_record_long_before_its_first_heartbeat
         recent_names_repeat_the_last_read_of_their_class_for_a_time
         looping_waiters_take_turns
     }
@@ -546,8 +529,7 @@ fn no_case_is_skipped_on_any_arm() {
         ("lease_renew", include_str!("../src/cases/lease_renew.rs")),
         ("lease_bound", include_str!("../src/cases/lease_bound.rs")),
         ("lease_many", include_str!("../src/cases/lease_many.rs")),
-        ("lease_two_writes", include_str!("../src/cases/lease_two_writes.rs")),
-        ("version_gate", include_str!("../src/cases/version_gate.rs")),
+        ("lease_tokens", include_str!("../src/cases/lease_tokens.rs")),
         ("opening", include_str!("../src/cases/opening.rs")),
         ("coordination", include_str!("../src/cases/coordination.rs")),
         ("lease_faults", include_str!("../src/cases/lease_faults.rs")),

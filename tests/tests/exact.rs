@@ -15,6 +15,8 @@ use coordproto::key::Resource;
 use coordproto::slot::LEASES;
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
+use engine::Coordination;
+use engine::coordination::Options;
 use engine::env::Env;
 use engine::jetstream::{Jetstream, Meter};
 use engine::lease::{Claim, Config, Lease, LeaseRequest, Leases, Release, Renew};
@@ -23,10 +25,10 @@ use engine::slots::budgets::{Budgets, Caps, Gate};
 use engine::store::listing::LIST_WITHIN;
 use engine::store::nats::Nats;
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use kit::Hooked;
 use tests::exact::{Counts, Row, differences, parse, render};
-use tests::{Brokers, GATE_CLEAR_FOR, Watched, class, held, resource, terms};
+use tests::{Brokers, Watched, class, held, resource, terms};
 
 fn table() -> (PathBuf, String) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("costs.txt");
@@ -45,6 +47,9 @@ const SEATS: usize = 100;
 
 /// Repetitions of a burst of claims. Each has so many writes that its allocations vary by far less than a hundredth.
 const BURSTS: usize = 11;
+
+/// The time for a waiter to take its place in the line. Its next claim is not due yet by then.
+const LINE_UP: Duration = Duration::from_millis(40);
 
 /// Writes to a bucket before any measurement, so that all its revisions have four digits.
 const WRITTEN: usize = 1000;
@@ -152,12 +157,13 @@ impl Found {
     }
 }
 
-/// Measures every operation of the table on `store`, which sends its requests through `jetstream`.
-async fn count(env: &Env, store: Hooked<Nats, Watched>, jetstream: Jetstream, config: Config) -> Vec<Row> {
-    let gauge = &Gauge { jetstream, store };
+/// Measures every operation of the table.
+async fn count(env: &Env, nats: &Nats, watched: Watched, config: Config) -> Vec<Row> {
+    let gauge = &Gauge { jetstream: nats.jetstream().clone(), store: Hooked::new(nats.clone(), watched) };
     let store = &gauge.store;
     let mut found = Found::nothing(gauge).await;
     let leases = Leases::open(env.clone(), store, &config).await.expect("the buckets open");
+    let peer = Leases::open(env.clone(), store, &config).await.expect("the buckets open");
     let spec = BucketSpec::of(&LEASES, &config.prefix, config.lease_ttl, config.replicas);
     let bucket = store.open(&spec).await.expect("the bucket opens");
     let others: Vec<Resource> = (0..SEATS).map(other).collect();
@@ -170,12 +176,14 @@ async fn count(env: &Env, store: Hooked<Nats, Watched>, jetstream: Jetstream, co
     for seat in &others {
         bucket.get(seat.key()).await.expect("nothing is failing");
     }
-    Box::pin(tenures(&mut found, gauge, &leases)).await;
+    Box::pin(tenures(&mut found, gauge, &leases, &peer)).await;
     records(&mut found, gauge, &bucket).await;
-    let settings = Settings { prefix: config.prefix, replicas: config.replicas, retention: Default::default() };
+    let settings = Settings { prefix: config.prefix.clone(), replicas: config.replicas, retention: Default::default() };
     let budgets = Budgets::open(store, &settings).await.expect("the bucket opens");
     Box::pin(charges(&mut found, gauge, env, &budgets)).await;
-    Box::pin(bursts(&mut found, gauge, &leases)).await;
+    Box::pin(bursts(&mut found, gauge, &leases, &peer)).await;
+    Box::pin(locks(&mut found, gauge, &leases)).await;
+    Box::pin(handovers(&mut found, gauge, nats, &config)).await;
     found.rows
 }
 
@@ -191,7 +199,7 @@ async fn stored<B: Bucket>(bucket: &B, seat: &Resource, expect: Expect) -> u64 {
     }
 }
 
-async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
+async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>, peer: &Leases<S>) {
     let mut all: Vec<Lease> = Vec::new();
     let of = |n: usize, owner: &str| terms(leases, &format!("seat:c{n:02}"), owner);
     found
@@ -209,13 +217,15 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>)
             counts
         })
         .await;
-    found
-        .of("claim a seat, a peer holds it", async |n| {
-            let (claim, counts) = gauge.counted(leases.claim(&of(n, "n2:1"))).await;
-            assert!(matches!(claim, Ok(Claim::Refused(_))), "{claim:?}");
-            counts
-        })
-        .await;
+    for operation in ["claim a seat, a peer holds it", "claim a seat, a peer still holds it"] {
+        found
+            .of(operation, async |n| {
+                let (claim, counts) = gauge.counted(peer.claim(&of(n, "n2:1"))).await;
+                assert!(matches!(claim, Ok(Claim::Refused(_))), "{claim:?}");
+                counts
+            })
+            .await;
+    }
     found
         .of("get a seat", async |n| {
             let (view, counts) = gauge.counted(leases.get(all[n].resource())).await;
@@ -231,23 +241,70 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>)
         })
         .await;
     found
-        .of("claim a seat, released", async |n| {
-            let (claim, counts) = gauge.counted(leases.claim(&of(n, "n2:1"))).await;
+        .of("claim a seat, offered with its release", async |n| {
+            let seat = all[n].resource();
+            peer.expect_release(seat, leases.take_known_release(seat).expect("it has just been released"));
+            let (claim, counts) = gauge.counted(peer.claim(&of(n, "n2:1"))).await;
             let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
             all[n] = lease;
             counts
         })
         .await;
     for lease in &all {
-        assert_eq!(leases.release(lease).await, Ok(Release::Released));
+        assert_eq!(peer.release(lease).await, Ok(Release::Released));
     }
+    found
+        .of("claim a seat, a peer has released it", async |n| claim_and_release(gauge, leases, of(n, "n1:1")).await)
+        .await;
+}
+
+/// The cost of a claim that is granted. The lease is released afterwards.
+async fn claim_and_release<S: Store>(gauge: &Gauge, leases: &Leases<S>, terms: LeaseRequest) -> Counts {
+    let (claim, counts) = gauge.counted(leases.claim(&terms)).await;
+    let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
+    assert_eq!(leases.release(&lease).await, Ok(Release::Released));
+    counts
+}
+
+async fn locks<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
+    let lock = |n: usize| terms(leases, &format!("lock:c{n:02}"), "n1:1");
+    for operation in ["claim a lock, fresh", "claim a lock again after its release"] {
+        found.of(operation, async |n| claim_and_release(gauge, leases, lock(n)).await).await;
+    }
+}
+
+/// From the start of a release until both the release and the waiter of another process have their answers.
+async fn handovers(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Config) {
+    let env = gauge.jetstream.env();
+    let Config { prefix, lease_ttl, replicas } = config.clone();
+    let mut processes = Vec::new();
+    for node in ["n1", "n2"] {
+        let options = Options { node: Some(node.to_owned()), prefix: prefix.clone(), replicas, lease_ttl };
+        processes.push(Box::pin(Coordination::open(env.clone(), store, options)).await.expect("the buckets open"));
+    }
+    let mut holder = Some(processes[1].wait_for("lock:handed", lease_ttl).await.expect("it is free"));
+    found
+        .of("hand a lock over to a waiter", async |n| {
+            let mut waiter = Box::pin(processes[n % 2].wait_for("lock:handed", lease_ttl));
+            let mut is_idle = false;
+            while !is_idle {
+                let waited = env.within(env.now() + LINE_UP, &mut waiter).await;
+                assert!(waited.is_err(), "the lock is held");
+                is_idle = gauge.jetstream.stats().in_flight == 0;
+            }
+            let release = Box::pin(holder.take().expect("the last waiter holds it").release());
+            let ((released, granted), counts) = gauge.counted(join(release, waiter)).await;
+            assert_eq!(released, Ok(true));
+            holder = Some(granted.expect("nothing is failing"));
+            counts
+        })
+        .await;
 }
 
 async fn many<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
     let mut all = Vec::with_capacity(SEATS);
     for n in 0..SEATS {
-        let ask = LeaseRequest { preferred: Some("n1".to_owned()), ..terms(leases, &format!("seat:s{n:02}"), "n1:1") };
-        all.push(held(leases, &ask).await);
+        all.push(held(leases, &terms(leases, &format!("seat:s{n:02}"), "n1:1")).await);
     }
     found
         .of("renew 100 seats in a burst", async |_| {
@@ -275,12 +332,11 @@ async fn many<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
         .await;
 }
 
-async fn bursts<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
-    let claim_all = async |burst: usize, owner: &str| {
+async fn bursts<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>, peer: &Leases<S>) {
+    let claim_all = async |leases: &Leases<S>, burst: usize, owner: &str| {
         let requests = Vec::from_iter((0..SEATS).map(|n| terms(leases, &format!("seat:b{burst:02}s{n:02}"), owner)));
-        // The burst guesses what this claim finds, and uses its new check of the gate.
-        gauge.jetstream.env().sleep(GATE_CLEAR_FOR).await;
-        held(leases, &terms(leases, &format!("seat:e{burst:02}"), "n1:1")).await;
+        // This claim starts a check of the base if one is due, so the burst rarely does.
+        held(leases, &terms(leases, &format!("seat:e{burst:02}-{owner}"), owner)).await;
         let (claims, counts) = gauge.counted(leases.claim_all(&requests)).await;
         let release = async |claim| {
             let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
@@ -289,8 +345,8 @@ async fn bursts<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) 
         join_all(claims.into_iter().map(release)).await;
         counts
     };
-    found.repeated(BURSTS, "claim 100 seats in a burst, fresh", async |n| claim_all(n, "n1:1").await).await;
-    found.repeated(BURSTS, "claim 100 seats in a burst, released", async |n| claim_all(n, "n2:1").await).await;
+    found.repeated(BURSTS, "claim 100 seats in a burst, fresh", async |n| claim_all(leases, n, "n1:1").await).await;
+    found.repeated(BURSTS, "claim 100 seats in a burst, released", async |n| claim_all(peer, n, "n2:1").await).await;
 }
 
 async fn records<B: Bucket>(found: &mut Found, gauge: &Gauge, bucket: &B) {
@@ -349,13 +405,7 @@ async fn brokers() -> (Brokers, Nats, Config) {
 #[tokio::test]
 async fn every_operation_costs_what_the_table_says() {
     let (brokers, store, config) = brokers().await;
-    let found = Box::pin(count(
-        &brokers.env,
-        Hooked::new(store.clone(), Watched::default()),
-        store.jetstream().clone(),
-        config,
-    ))
-    .await;
+    let found = Box::pin(count(&brokers.env, &store, Watched::default(), config)).await;
     let (path, text) = table();
     let mode = engine::input::variable("CREWLET_BASELINE").expect("a text").unwrap_or_default();
     if !mode.trim().is_empty() {
@@ -374,24 +424,18 @@ async fn every_operation_costs_what_the_table_says() {
 #[tokio::test]
 async fn a_request_too_many_is_caught_and_its_operation_named() {
     let (brokers, store, config) = brokers().await;
-    let found = Box::pin(count(
-        &brokers.env,
-        Hooked::new(store.clone(), Watched::wasteful()),
-        store.jetstream().clone(),
-        config,
-    ))
-    .await;
+    let found = Box::pin(count(&brokers.env, &store, Watched::wasteful(), config)).await;
     let differences = differences(&found, &parse(&table().1).expect("a table"));
     let told = |what: &str| {
         assert!(differences.iter().any(|line| line == what), "{what}: not in\n  {}", differences.join("\n  "));
     };
-    told("claim a seat, fresh: requests: 4, and the table says 2");
+    told("claim a seat, fresh: requests: 2, and the table says 1");
     told("renew a seat: requests: 2, and the table says 1");
     told("renew a seat: rounds: 2, and the table says 1");
     told("renew 100 seats in a burst: requests: 200, and the table says 100");
     told("release a seat: requests: 2, and the table says 1");
     told("charge a seat and its company: requests: 4, and the table says 2");
-    let untouched = ["get a seat", "get a record", "list 100", "claim a seat, a peer holds it"];
+    let untouched = ["get a seat", "get a record", "list 100", "claim a seat, a peer still holds it"];
     for operation in untouched {
         let named = differences.iter().find(|line| line.starts_with(operation) && line.contains("requests"));
         assert_eq!(named, None, "it writes nothing");

@@ -8,8 +8,9 @@
 //! *checks* it with two plain reads beside its claims.
 //!
 //! Uses [`coordproto::record::token_base`]. Proof: "Fencing tokens" in `docs/internals/leases.md`. Tests:
-//! `tests/src/cases/lease_tokens.rs`.
+//! `tests/src/cases/lease_tokens.rs`, `tests/tests/lease_terms/mod.rs`.
 
+use std::cmp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -165,8 +166,13 @@ impl<B: Bucket> TokenBase<B> {
         let begun = self.openings_begun.load(Ordering::SeqCst);
         let decides = |opening: &Opening| {
             // An opening that began after the write needs no lifetime, because a base never returns.
-            let is_recent = opening.number > begun || self.is_checked(opening);
-            opening.base != base || (is_recent && opening.covers(revision))
+            let is_after_write = opening.number > begun;
+            match opening.base.cmp(&base) {
+                cmp::Ordering::Greater => true,
+                cmp::Ordering::Equal => (is_after_write || self.is_checked(opening)) && opening.covers(revision),
+                // Another process has written the claim, and may know a later base than this one.
+                cmp::Ordering::Less => is_after_write,
+            }
         };
         if let Some(opening) = self.opening_if(decides) {
             return Ok(opening.base == base);

@@ -59,7 +59,7 @@ impl Expectations {
 
 impl<S: Store> Leases<S> {
     /// Lets the next claim of a lease replace this released version without a read.
-    pub(crate) fn expect_release(&self, resource: &Resource, release: KnownVersion) {
+    pub fn expect_release(&self, resource: &Resource, release: KnownVersion) {
         self.inner.expect(resource, Expected::Free(release));
     }
 
@@ -78,8 +78,8 @@ impl<S: Store> Leases<S> {
         }
     }
 
-    /// As [`Leases::known_release`], for a process that passes the release on, and leaves the claim to another.
-    pub(crate) fn take_known_release(&self, resource: &Resource) -> Option<KnownVersion> {
+    /// The last release of a lease that this process knows, for one that passes it on and leaves the claim to another.
+    pub fn take_known_release(&self, resource: &Resource) -> Option<KnownVersion> {
         match self.inner.take_expected(resource) {
             Expected::Free(release) => Some(release),
             Expected::NoRecord | Expected::SomeRecord => None,

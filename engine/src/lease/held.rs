@@ -280,7 +280,7 @@ pub(super) struct Tenures {
 pub(super) enum TenureStanding {
     Held,
     Over,
-    /// It has not granted this token, or has forgotten it.
+    /// It has granted neither this token nor a later one, or has forgotten it.
     Unknown,
 }
 
@@ -307,7 +307,9 @@ impl Tenures {
 
     pub(super) fn standing(&self, resource: &Resource, epoch: u64, env: &Env) -> TenureStanding {
         let last = self.by_name.lock().get(resource.name()).cloned();
-        match last.filter(|lease| lease.epoch() == epoch) {
+        match last.filter(|lease| lease.epoch() >= epoch) {
+            // A bucket that has lost writes can show an earlier tenure as live again.
+            Some(lease) if lease.epoch() > epoch => TenureStanding::Over,
             Some(lease) if lease.is_over() || env.now() >= lease.good_until() => TenureStanding::Over,
             Some(_) => TenureStanding::Held,
             None => TenureStanding::Unknown,
@@ -343,8 +345,8 @@ mod tests {
         assert_eq!(again.last().revision, 8, "an older write changes nothing");
         let next = tenures.hold(&resource, &"n1:1".into(), 5, write(&env, 600, 9));
         assert_eq!((first.last().revision, next.last().revision), (8, 9), "another epoch is another tenure");
-        let standings = [4, 5].map(|epoch| tenures.standing(&resource, epoch, &env));
-        assert_eq!(standings, [TenureStanding::Unknown, TenureStanding::Held]);
+        let standings = [4, 5, 6].map(|epoch| tenures.standing(&resource, epoch, &env));
+        assert_eq!(standings, [TenureStanding::Over, TenureStanding::Held, TenureStanding::Unknown]);
     }
 
     #[tokio::test(start_paused = true)]

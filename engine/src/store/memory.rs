@@ -22,6 +22,7 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::state::SavedRecords;
 pub(crate) use self::state::{State, selects};
 use super::{
     Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write,
@@ -140,7 +141,27 @@ pub struct MemoryBucket {
     notes: Arc<Notes>,
 }
 
+/// A bucket as it was at one moment. See [`MemoryBucket::checkpoint`].
+pub struct Checkpoint {
+    state: Arc<Mutex<State>>,
+    saved: SavedRecords,
+}
+
+impl Checkpoint {
+    /// Makes the bucket lose every later write, and give out their revisions again. No process is notified.
+    ///
+    /// A real bucket returns from such a loss with another term, which [`Memory::elect`] simulates.
+    pub fn lose_later_writes(self) {
+        self.state.lock().go_back_to(self.saved);
+    }
+}
+
 impl MemoryBucket {
+    /// Simulates the last sync before a power cut.
+    pub fn checkpoint(&self) -> Checkpoint {
+        Checkpoint { state: self.state.clone(), saved: self.state.lock().save() }
+    }
+
     fn with<T>(&self, work: impl FnOnce(&mut State, Timestamp) -> T) -> T {
         let mut state = self.state.lock();
         let now = self.clock.now();

@@ -32,6 +32,10 @@ pub trait Hooks: Send + Sync + 'static {
         scan
     }
 
+    fn term(&self, _bucket: &str, state: TermState) -> TermState {
+        state
+    }
+
     fn send(
         &self,
         below: &impl Bucket,
@@ -150,7 +154,7 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
         let _call = self.hooks.call();
-        self.below.term(by).await
+        Ok(self.hooks.term(self.name(), self.below.term(by).await?))
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {

@@ -3,20 +3,19 @@
 use std::time::Duration;
 
 use coordproto::answer::Landing;
-use coordproto::slot::EPOCHS;
 use engine::coordination::Options;
 use engine::coordination::keeper::Lease;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::{Bucket, Store};
+use engine::store::Store;
+use engine::store::counting::Calls;
+use engine::store::faulty::{Fault, Faulty};
 use engine::{Acquire, Coordination, Error, Refusal, Request};
 use futures_util::future::{join, join_all};
 use serde_json::json;
 
-use crate::bench::bucket;
-use crate::{Fixture, eventually, resource};
+use crate::bench::ClassCalls;
+use crate::{Fixture, eventually};
 
 const TTL: Duration = Duration::from_secs(2);
 
@@ -117,37 +116,19 @@ pub async fn dropped_call_for_many_leases_releases_those_it_got<S: Store>(t: Fix
     eventually(&t.env, "it is free", || async { other.holder("lock:a").await.unwrap().is_none().then_some(()) }).await;
 }
 
-/// It bumps and commits, as a client's acquire does.
-pub async fn wait_for_a_free_lock_takes_two_writes<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
-    let (one, other) = (node_on(&t, &counting, "n1").await, node(&t, "n2").await);
-    assert!(held(&other, "lock:a").await.release().await.unwrap());
-    counting.take();
-    let lease = one.wait_for("lock:a", Duration::from_secs(600)).await.unwrap();
-    let calls = counting.take();
-    assert!(!t.counts || calls.put == 2, "{calls:?}");
-    assert_eq!(lease.token(), 2);
-}
-
-/// The cancelled call has used up a token, and its commit never comes.
-pub async fn wait_for_after_a_cancelled_one_reads_once<S: Store>(t: Fixture<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |call| match (call.verb, call.about) {
-        (Verb::Put, "lock.a") if call.bucket.ends_with("_duties") => Fault::Delay(Duration::from_secs(600)),
-        _ => Fault::None,
-    });
-    let counting = Counting::new(t.store.clone());
-    let (one, other) = (node_on(&t, &faulty, "n1").await, node_on(&t, &counting, "n2").await);
-    let epochs = bucket(&t, &EPOCHS).await;
-    let lock = resource("lock:a");
-    tokio::select! {
-        _ = one.wait_for("lock:a", TTL) => panic!("its commit is delayed"),
-        _ = eventually(&t.env, "it has bumped", || async { epochs.get(lock.key()).await.unwrap() }) => {}
+/// It reads nothing, for a new lock and for one that its process has released.
+pub async fn wait_for_a_free_lock_takes_one_write<S: Store>(t: Fixture<S>) {
+    let (store, [calls]) = ClassCalls::count(&t, ["lock"]);
+    let one = node_on(&t, &store, "n1").await;
+    let mut last_token = 0;
+    for _ in 0..2 {
+        calls.take();
+        let lease = one.wait_for("lock:a", Duration::from_secs(600)).await.unwrap();
+        t.costs(calls.take(), Calls { put: 1, ..Calls::default() });
+        assert!(lease.token() > last_token);
+        last_token = lease.token();
+        assert!(lease.release().await.unwrap());
     }
-    counting.take();
-    let lease = other.wait_for("lock:a", Duration::from_secs(600)).await.unwrap();
-    let calls = counting.take();
-    assert!(!t.counts || calls.read == 2, "the record and the counter: {calls:?}");
-    assert_eq!(lease.token(), 2);
 }
 
 /// Dropping a lease releases it, so another node need not wait for its TTL.
@@ -157,8 +138,9 @@ pub async fn dropped_lease_is_released<S: Store>(t: Fixture<S>) {
         Acquire::Held(lease) => lease,
         Acquire::Refused(by) => panic!("{by}"),
     };
+    let token = lease.token();
     let (waited, ()) = join(other.wait_for("worker:a", TTL), async { drop(lease) }).await;
-    assert_eq!(waited.unwrap().token(), 2);
+    assert!(waited.unwrap().token() > token);
 }
 
 /// To the store, one process is one owner. A second task of the process is still refused.
@@ -166,11 +148,16 @@ pub async fn second_task_of_a_process_is_refused<S: Store>(t: Fixture<S>) {
     let one = node(&t, "n1").await;
     let told = join_all((0..8).map(|_| one.acquire("worker:a", TTL))).await;
     let told: Vec<_> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-    let leases: Vec<_> = told.iter().filter(|told| matches!(told, Acquire::Held(_))).collect();
-    assert_eq!(leases.len(), 1);
+    let mut tokens = Vec::new();
+    for answer in &told {
+        if let Acquire::Held(lease) = answer {
+            tokens.push(lease.token());
+        }
+    }
+    assert_eq!(tokens.len(), 1);
     refused(&one, "worker:a").await;
     drop(told);
-    assert_eq!(one.wait_for("worker:a", TTL).await.unwrap().token(), 2, "another tenure has another token");
+    assert!(one.wait_for("worker:a", TTL).await.unwrap().token() > tokens[0], "another tenure has another token");
 }
 
 /// When the brokers stop replying, the holder learns of the loss before another node can get the lease.
@@ -190,7 +177,7 @@ pub async fn lost_resolves_in_time_when_the_store_is_silent<S: Store>(t: Fixture
         },
     )
     .await;
-    assert!(lost < next.1 && next.0 == 2, "{next:?}");
+    assert!(lost < next.1 && next.0 > lease.token(), "{next:?}");
     assert!(!lease.is_held());
     let unknown = one.acquire("seat:b", TTL).await.map(drop).unwrap_err();
     assert!(matches!(&unknown, Error::Unknown(unknown) if unknown.landing == Landing::Settled), "{unknown}");
@@ -249,19 +236,6 @@ pub async fn lease_after_a_leap_of_the_clock_is_renewed_at_once<S: Store>(t: Fix
     assert!(!lease.is_held());
     eventually(&t.env, "the lease is renewed", || async { lease.is_held().then_some(()) }).await;
     assert!(t.env.now() < until, "long before the next regular renewal");
-}
-
-/// Readers then find a seat's fencing token in its record, and need not read its counter.
-pub async fn seat_gets_its_token_into_its_record_long_before_its_first_heartbeat<S: Store>(t: Fixture<S>) {
-    let (prefix, replicas, lease_ttl) = (t.prefix.clone(), t.replicas, Duration::from_secs(3600));
-    let options = Options { node: Some("n1".to_owned()), prefix, replicas, lease_ttl };
-    let node = Coordination::open(t.env.clone(), &t.store, options).await.expect("the buckets open");
-    let Ok(Acquire::Held(lease)) = node.acquire("seat:a", lease_ttl).await else { panic!("it is free") };
-    let (claimed, by) = (lease.handle().confirmed(), t.env.now() + Duration::from_secs(60));
-    while lease.handle().confirmed() == claimed {
-        assert!(t.env.now() < by, "it is not renewed");
-        t.env.sleep(Duration::from_millis(50)).await;
-    }
 }
 
 /// Two loops of a node share one read of the names.

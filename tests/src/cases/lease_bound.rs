@@ -7,11 +7,12 @@ use coordproto::record::lease::LeaseRecord;
 use coordproto::slot::LEASES;
 use engine::coordination::keeper::Keeper;
 use engine::lease::{Claim, Config, Lease, LeaseRequest, LeaseState, Leases, Release, Renew};
-use engine::store::counting::Counting;
+use engine::store::counting::Calls;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
 use futures_util::future::join_all;
 
+use crate::bench::ClassCalls;
 use crate::{Fixture, class, eventually, held, refused, resource, terms};
 
 /// Longer than a case, and a TTL that a case waits out.
@@ -243,36 +244,35 @@ pub async fn conflict_and_new_status_keep_the_seat_bound<S: Store>(t: Fixture<S>
     let (node, bucket) = (Node::open(&t, LONG).await, bucket(&t).await);
     let seat = node.bind(&node.announce(LONG).await, "seat:a").await;
     let stored = async || bucket.get(seat.resource().key()).await.unwrap().unwrap();
-    let before = stored().await.value.unwrap();
+    let record = async || LeaseRecord::of(&stored().await).unwrap().unwrap();
+    let before = record().await;
+    assert!(before.under.is_some());
     assert!(rewrite(&bucket, "seat:a", stored().await).await);
     assert_eq!(node.leases.renew_with(&seat, "busy".into()).await.unwrap(), Renew::Extended);
-    let after = stored().await.value.unwrap();
-    let bond = |value: &[u8]| {
-        (LeaseRecord::under_in(value).unwrap().unwrap(), LeaseRecord::counter_in(value).unwrap().unwrap())
-    };
-    assert_eq!((bond(&after), LeaseRecord::decode(&after).unwrap().meta), (bond(&before), Some("busy".into())));
+    assert_eq!(record().await, LeaseRecord { meta: Some("busy".into()), ..before });
     assert_eq!(seat.seat_ttl(), Some(LONG * 4));
 }
 
-/// Twenty seats of a dead node and a released one cost two writes each, and one close. One that was claimed since is refused.
-pub async fn claims_after_a_look_ahead_read_no_seat<S: Store>(t: Fixture<S>) {
-    let (node, counted) = (Node::open(&t, LONG).await, Counting::new(t.store.clone()));
-    let (presence, rival) = (node.announce(LONG).await, t.leases_on(&counted, t.config()).await);
+/// Twenty seats of a dead node and a released one cost one write each, and one close. Only the seat of a live holder is read.
+pub async fn burst_for_the_seats_of_a_dead_node_reads_them_in_one_batch<S: Store>(t: Fixture<S>) {
+    let node = Node::open(&t, LONG).await;
+    let presence = node.announce(LONG).await;
+    let (store, [seat_calls, presence_calls]) = ClassCalls::count(&t, ["seat", "node"]);
+    let rival = t.leases_on(&store, t.config()).await;
     let names = Vec::from_iter((0..22).map(|number| format!("seat:{number}")));
     for seat in &join_all(names.iter().map(|name| node.bind(&presence, name))).await[..2] {
         assert_eq!(node.leases.release(seat).await.unwrap(), Release::Released);
     }
+    held(&node.leases, &terms(&node.leases, &names[0], "n3:1")).await;
     node.announce(SHORT).await;
     node.until_free(&t, "node:n1").await;
-    rival.look_ahead(&Vec::from_iter(names.iter().map(|name| resource(name)))).await.unwrap();
-    held(&node.leases, &terms(&node.leases, &names[0], "n3:1")).await;
-    counted.take();
     let requests = Vec::from_iter(names.iter().map(|name| terms(&rival, name, "n2:1")));
-    join_all(requests[1..].iter().map(|request| held(&rival, request))).await;
-    let made = counted.take();
-    // The reads are those of the presence and the gate.
-    assert!(!t.counts || made.put == 43 && made.read <= 3, "{made:?}");
-    refused(&rival, &requests[0]).await;
+    let answers = rival.claim_all(&requests).await;
+    assert!(matches!(answers[0], Ok(Claim::Refused(_))), "{:?}", answers[0]);
+    assert!(answers[1..].iter().all(|answer| matches!(answer, Ok(Claim::Held(_)))), "{answers:?}");
+    t.costs(seat_calls.take(), Calls { copy: 1, put: 21, read: 1, ..Calls::default() });
+    let made = presence_calls.take();
+    assert!(!t.counts || made.put == 1 && made.read <= 2, "{made:?}");
 }
 
 /// Only seats can be bound, so another class is a bad argument for its own request.

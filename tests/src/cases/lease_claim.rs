@@ -1,34 +1,30 @@
 //! Claims: which are granted, which are refused, and what a refused one leaves unchanged.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Class, KEY_BYTES_MAX, Resource};
+use coordproto::record::hints::HintRecord;
 use coordproto::slot::DUTY_TTL_MAX;
-use engine::lease::{Claim, Lease, LeaseRequest, Refusal, Release, Renew};
+use engine::lease::{Claim, LeaseRequest, Refusal, Release, Renew};
+use engine::store::counting::Calls;
 use engine::store::{ReadConsistency, Store};
 use engine::tasks;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
+use crate::bench::ClassCalls;
 use crate::{Fixture, class, eventually, held, refused, resource, terms};
 
-/// Expects `next` to follow `before`. A slow broker can outlast a short lease, and then the claim retries at a later epoch.
-fn assert_follows<S>(t: &Fixture<S>, next: &Lease, before: &Lease) {
-    let (next, least) = (next.epoch(), before.epoch() + 1);
-    assert!(if t.leaps { next == least } else { next >= least }, "{}: {next} after {}", before.resource(), least - 1);
-}
-
-/// The first claim of a resource is granted at epoch 1, and the resource reads as held.
-pub async fn a_fresh_resource_is_granted_at_epoch_one<S: Store>(t: Fixture<S>) {
+/// The first claim of a resource is granted, and readers see its owner and its token.
+pub async fn fresh_resource_is_granted_and_reads_as_held<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     for name in ["seat:a", "node:n1", "worker:scheduler", "move:7"] {
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
-        assert_eq!(lease.epoch(), 1, "{name}");
         let view = leases.get(&resource(name)).await.unwrap().expect("held");
-        assert_eq!((view.owner.as_str(), view.epoch), ("n1:1", 1), "{name}");
+        assert_eq!((view.owner.as_str(), view.epoch), ("n1:1", lease.epoch()), "{name}");
     }
 }
 
@@ -45,12 +41,11 @@ pub async fn a_free_resource_reads_as_none<S: Store>(t: Fixture<S>) {
 pub async fn a_peer_is_refused_and_told_by_whom<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     for name in ["seat:a", "worker:a"] {
-        held(&leases, &terms(&leases, name, "n1:1")).await;
+        let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
         let before = leases.get(&resource(name)).await.unwrap();
         let refusal = refused(&leases, &terms(&leases, name, "n2:1")).await;
-        assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(1) });
+        assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.epoch()) });
         assert_eq!(leases.get(&resource(name)).await.unwrap(), before, "a refused claim changes no field");
-        assert_eq!(leases.hints(&class(resource(name).class())).await.unwrap(), []);
     }
 }
 
@@ -74,13 +69,15 @@ pub async fn the_holders_own_claim_again_keeps_its_epoch<S: Store>(t: Fixture<S>
     }
 }
 
-/// A released resource is free at once. The next claim gets the next epoch, also from the same owner.
-pub async fn a_released_resource_is_granted_at_the_next_epoch<S: Store>(t: Fixture<S>) {
+/// A released resource is free at once. The next claim gets a higher token, also from the same owner.
+pub async fn released_resource_is_granted_with_a_higher_token<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     for name in ["seat:a", "worker:a"] {
-        for (tenure, owner) in [(1, "n1:1"), (2, "n2:1"), (3, "n2:1"), (4, "n1:1")] {
+        let mut last_token = 0;
+        for owner in ["n1:1", "n2:1", "n2:1", "n1:1"] {
             let lease = held(&leases, &terms(&leases, name, owner)).await;
-            assert_eq!(lease.epoch(), tenure);
+            assert!(lease.epoch() > last_token, "{name}");
+            last_token = lease.epoch();
             assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
             assert_eq!(leases.get(&resource(name)).await.unwrap(), None);
         }
@@ -88,7 +85,7 @@ pub async fn a_released_resource_is_granted_at_the_next_epoch<S: Store>(t: Fixtu
 }
 
 /// A lapsed lease is free. Even the same owner gets a new epoch.
-pub async fn a_lapsed_resource_is_granted_at_the_next_epoch<S: Store>(t: Fixture<S>) {
+pub async fn lapsed_resource_is_granted_with_a_higher_token<S: Store>(t: Fixture<S>) {
     let ttl = Duration::from_secs(1);
     let leases = t.leases_of(ttl).await;
     for (name, next) in [("seat:a", "n1:1"), ("seat:b", "n2:1"), ("worker:a", "n1:1"), ("worker:b", "n2:1")] {
@@ -98,7 +95,7 @@ pub async fn a_lapsed_resource_is_granted_at_the_next_epoch<S: Store>(t: Fixture
             leases.get(&resource(name)).await.unwrap().is_none().then_some(())
         })
         .await;
-        assert_follows(&t, &held(&leases, &terms(next)).await, &first);
+        assert!(held(&leases, &terms(next)).await.epoch() > first.epoch(), "{name}");
     }
 }
 
@@ -151,7 +148,7 @@ pub async fn a_short_lease_ends_at_its_own_deadline<S: Store>(t: Fixture<S>) {
         assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost, "{name}: a lapsed lease is not renewed");
         assert_eq!(leases.release(&lease).await.unwrap(), Release::NotHeld, "{name}");
         let next = held(&leases, &LeaseRequest::new(resource(name), "n2:1", ttl)).await;
-        assert_follows(&t, &next, &lease);
+        assert!(next.epoch() > lease.epoch(), "{name}");
     }
 }
 
@@ -200,16 +197,22 @@ pub async fn awkward_names_survive_the_trip<S: Store>(t: Fixture<S>) {
     .map(|handle| format!("seat:{handle}"))
     .collect();
     for name in &names {
-        let ask = LeaseRequest { preferred: Some("n1".into()), ..terms(&leases, name, "n1:1") };
-        assert_eq!(held(&leases, &ask).await.epoch(), 1, "{name:?} is a resource of its own");
+        // Each has another owner, so two names for one record would be refused.
+        held(&leases, &terms(&leases, name, name)).await;
         assert_eq!(leases.get(&resource(name)).await.unwrap().expect("held").resource.name(), name);
     }
     let expected: HashSet<&str> = names.iter().map(String::as_str).collect();
     let listed = leases.list(&class("seat"), &ReadConsistency::Leader).await.unwrap();
     assert_eq!(listed.iter().map(|view| view.resource.name()).collect::<HashSet<_>>(), expected);
     assert_eq!(listed.len(), names.len());
-    let hints = leases.hints(&class("seat")).await.unwrap();
-    assert_eq!(hints.iter().map(|(r, _)| r.name()).collect::<HashSet<_>>(), expected);
+
+    // Each of the short names is also a node, which has held the seat of that name.
+    let nodes = Vec::from_iter(names.iter().map(|name| &name["seat:".len()..]).filter(|name| name.len() <= long.len()));
+    for node in &nodes {
+        leases.store_hints(node, &HintRecord::of([*node])).await.unwrap();
+    }
+    let want = Vec::from_iter(nodes.iter().map(|node| (*node, (*node).to_owned())));
+    assert_eq!(leases.hints(&nodes).await.unwrap(), want);
 }
 
 /// A bad argument is refused before any write.
@@ -220,14 +223,11 @@ pub async fn bad_arguments_are_refused_before_any_write<S: Store>(t: Fixture<S>)
     let good = LeaseRequest::new(resource("seat:a"), "n1:1", leases.lease_ttl());
     for bad in [
         LeaseRequest { owner: "".into(), ..good.clone() },
-        LeaseRequest { preferred: Some(String::new()), ..good.clone() },
         LeaseRequest { ttl: Duration::ZERO, ..good.clone() },
         LeaseRequest { ttl: Duration::from_micros(1_999), ..good.clone() },
         LeaseRequest { ttl: Duration::from_secs(46), ..good.clone() },
-        LeaseRequest { resource: resource("protocol:3"), ..good.clone() },
         LeaseRequest { meta: Some("x".repeat(1 << 20).into()), ..good.clone() },
         LeaseRequest { owner: "x".repeat(1 << 20).into(), ..good.clone() },
-        LeaseRequest { preferred: Some("x".repeat(1 << 20)), ..good.clone() },
     ] {
         assert!(matches!(leases.claim(&bad).await, Err(Error::BadArgument(_))), "{}", bad.resource);
     }
@@ -243,37 +243,59 @@ pub async fn bad_arguments_are_refused_before_any_write<S: Store>(t: Fixture<S>)
         [],
         "the longest class is asked for"
     );
-    assert_eq!(held(&leases, &good).await.epoch(), 1, "the connection and the counter are as they were");
+    held(&leases, &good).await;
 }
 
-/// A claim without a hint or meta keeps the stored ones. Hints outlive the lease.
-pub async fn hints_and_meta_are_kept_until_replaced<S: Store>(t: Fixture<S>) {
+/// A claim stores its own `meta`, and inherits none.
+pub async fn claim_replaces_the_stored_meta<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
-    let name = "seat:a";
-    let bare = terms(&leases, name, "n1:1");
-    let full = LeaseRequest { preferred: Some("n1".into()), meta: Some(serde_json::json!({"v": 1})), ..bare.clone() };
-    let hint = |node: &str| {
-        let (want, leases) = (vec![(resource(name), node.to_owned())], &leases);
-        t.lists(want, move || async move { leases.hints(&class("seat")).await.unwrap() })
+    let claim = async |owner: &str, meta: Option<serde_json::Value>| {
+        let lease = held(&leases, &LeaseRequest { meta: meta.clone(), ..terms(&leases, "seat:a", owner) }).await;
+        assert_eq!(leases.get(lease.resource()).await.unwrap().expect("held").meta, meta);
+        lease
     };
-    let seen = || async {
-        let view = leases.get(&resource(name)).await.unwrap().expect("held");
-        (view.preferred, view.meta)
-    };
-
-    held(&leases, &full).await;
-    assert_eq!(seen().await, (Some("n1".into()), Some(serde_json::json!({"v": 1}))));
-    held(&leases, &bare).await;
-    assert_eq!(seen().await, (Some("n1".into()), Some(serde_json::json!({"v": 1}))), "a bare claim again keeps both");
-    let moved = LeaseRequest { preferred: Some("n2".into()), meta: Some(serde_json::json!(2)), ..bare.clone() };
-    let lease = held(&leases, &moved).await;
-    assert_eq!(seen().await, (Some("n2".into()), Some(serde_json::json!(2))));
-    hint("n2").await;
+    claim("n1:1", Some(serde_json::json!({"v": 1}))).await;
+    claim("n1:1", None).await;
+    let lease = claim("n1:1", Some(serde_json::json!(2))).await;
     assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
-    // A release keeps it.
-    hint("n2").await;
-    held(&leases, &terms(&leases, name, "n3:1")).await;
-    assert_eq!(seen().await, (Some("n2".into()), Some(serde_json::json!(2))), "the next tenure keeps both");
+    claim("n3:1", None).await;
+}
+
+/// Hints need no lease. Of two nodes that name a seat, the later one counts.
+pub async fn hints_are_kept_until_a_later_record_replaces_them<S: Store>(t: Fixture<S>) {
+    let leases = t.leases().await;
+    let hints = || async { leases.hints(&["a", "b", "c"]).await.unwrap() };
+    assert_eq!(hints().await, []);
+    leases.store_hints("n1", &HintRecord::of(["a", "b"])).await.unwrap();
+    t.lists(vec![("a", "n1".to_owned()), ("b", "n1".to_owned())], hints).await;
+    leases.store_hints("n2", &HintRecord::of(["b"])).await.unwrap();
+    t.lists(vec![("a", "n1".to_owned()), ("b", "n2".to_owned())], hints).await;
+}
+
+/// A right expectation needs no read. A wrong one costs a refused write, and stores nothing.
+pub async fn claim_expects_no_record_or_what_its_process_saw_last<S: Store>(t: Fixture<S>) {
+    let peer = t.leases().await;
+    let (store, [calls]) = ClassCalls::count(&t, ["seat"]);
+    let leases = t.leases_on(&store, t.config()).await;
+    let ask = |name| terms(&leases, name, "n1:1");
+
+    let lease = held(&leases, &ask("seat:fresh")).await;
+    t.costs(calls.take(), Calls { put: 1, ..Calls::default() });
+    assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+    calls.take();
+    held(&leases, &ask("seat:fresh")).await;
+    t.costs(calls.take(), Calls { put: 1, ..Calls::default() });
+
+    let of_peer = held(&peer, &terms(&peer, "seat:a", "n2:1")).await;
+    let before = peer.get(of_peer.resource()).await.unwrap();
+    for put in [1, 0] {
+        refused(&leases, &ask("seat:a")).await;
+        t.costs(calls.take(), Calls { put, read: 1, ..Calls::default() });
+    }
+    assert_eq!(peer.get(of_peer.resource()).await.unwrap(), before);
+    assert_eq!(peer.release(&of_peer).await.unwrap(), Release::Released);
+    held(&leases, &ask("seat:a")).await;
+    t.costs(calls.take(), Calls { put: 1, read: 1, ..Calls::default() });
 }
 
 /// A listing holds the live leases of one class, in the order of their keys, and nothing else.
@@ -296,8 +318,8 @@ pub async fn a_class_lists_its_live_leases<S: Store>(t: Fixture<S>) {
     assert_eq!(names(leases.list(&class("sea"), &ReadConsistency::Leader).await.unwrap()), Vec::<String>::new());
 }
 
-/// Of 32 concurrent claims on a fresh resource one is granted, at epoch 1. All others are refused.
-pub async fn thirty_two_at_once_have_one_winner_at_epoch_one<S: Store>(t: Fixture<S>) {
+/// Of 32 concurrent claims on a fresh resource one is granted. All others are refused.
+pub async fn thirty_two_claims_at_once_have_one_winner<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     for name in ["seat:a", "worker:a"] {
         let claims = (0..32).map(|i| {
@@ -312,7 +334,8 @@ pub async fn thirty_two_at_once_have_one_winner_at_epoch_one<S: Store>(t: Fixtur
                 Claim::Refused(_) => None,
             })
             .collect();
-        assert_eq!(epochs, [1], "{name}");
+        let view = leases.get(&resource(name)).await.unwrap().expect("held");
+        assert_eq!(epochs, [view.epoch], "{name}");
     }
 }
 
@@ -335,7 +358,7 @@ pub async fn sixteen_claims_of_one_owner_share_one_epoch<S: Store>(t: Fixture<S>
 pub async fn no_epoch_is_given_to_two_owners<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     for name in ["seat:a", "worker:a"] {
-        let given: Arc<Mutex<HashMap<u64, usize>>> = Arc::default();
+        let given: Arc<Mutex<Vec<u64>>> = Arc::default();
         let workers = (0..8).map(|worker| {
             let (leases, given, env) = (leases.clone(), given.clone(), t.env.clone());
             let ask = terms(&leases, name, &format!("n{worker}:1"));
@@ -345,8 +368,7 @@ pub async fn no_epoch_is_given_to_two_owners<S: Store>(t: Fixture<S>) {
                     match leases.claim(&ask).await.expect("a definite answer") {
                         Claim::Refused(_) => env.sleep(env.jitter(Duration::from_millis(4))).await,
                         Claim::Held(lease) => {
-                            let before = given.lock().insert(lease.epoch(), worker);
-                            assert_eq!(before, None, "epoch {} was given twice", lease.epoch());
+                            given.lock().push(lease.epoch());
                             assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
                             tenures += 1;
                         }
@@ -355,6 +377,8 @@ pub async fn no_epoch_is_given_to_two_owners<S: Store>(t: Fixture<S>) {
             })
         });
         join_all(workers.map(tasks::Task::join)).await;
-        assert_eq!(given.lock().len(), 8 * 150, "{name}");
+        let given = given.lock();
+        assert_eq!(given.len(), 8 * 150, "{name}");
+        assert_eq!(given.windows(2).find(|pair| pair[0] >= pair[1]), None, "{name}");
     }
 }

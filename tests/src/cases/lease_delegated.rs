@@ -41,20 +41,20 @@ pub async fn any_process_continues_a_tenure<S: Store>(t: Fixture<S>) {
     let (store, name) = (Counting::new(t.store.clone()), resource("lock:a"));
     let (first, second) = (node(&t, "n1").await, t.leases_on(&store, t.config()).await);
     let (terms, ann) = (LeaseRequest::new(name.clone(), "ann", LONG), Err(Some("ann".to_owned())));
-    assert_eq!(told(acquire(&t, &first, &terms).await), Ok(1));
+    let token = told(acquire(&t, &first, &terms).await).expect("it is free");
     let before = first.delegated().list(&class("lock")).await.unwrap().remove(0);
     second.names(&class("node")).await.unwrap();
     store.take();
-    assert_eq!(told(second.delegated().renew(&name, 1, is_ann).await), Ok(1));
+    assert_eq!(told(second.delegated().renew(&name, token, is_ann).await), Ok(token));
     t.costs(store.take(), Calls { read: 1, put: 1, ..Calls::default() });
     assert!(first.delegated().list(&class("lock")).await.unwrap()[0].revision > before.revision);
 
-    assert_eq!(told(second.delegated().renew(&name, 2, is_ann).await), ann);
-    assert_eq!(told(second.delegated().release(&name, 1, |_, _| false).await), ann);
+    assert_eq!(told(second.delegated().renew(&name, token + 1, is_ann).await), ann);
+    assert_eq!(told(second.delegated().release(&name, token, |_, _| false).await), ann);
     assert_eq!(told(acquire(&t, &node(&t, "n2").await, &LeaseRequest::new(name.clone(), "bob", LONG)).await), ann);
-    assert_eq!(told(second.delegated().release(&name, 1, is_ann).await), Ok(1));
-    assert_eq!(told(first.delegated().renew(&name, 1, is_ann).await), Err(None));
-    assert_eq!(told(first.delegated().renew(&resource("lock:b"), 1, is_ann).await), Err(None));
+    assert_eq!(told(second.delegated().release(&name, token, is_ann).await), Ok(token));
+    assert_eq!(told(first.delegated().renew(&name, token, is_ann).await), Err(None));
+    assert_eq!(told(first.delegated().renew(&resource("lock:b"), token, is_ann).await), Err(None));
     let seat = LeaseRequest::new(resource("seat:a"), "ann", first.lease_ttl());
     assert!(matches!(acquire(&t, &first, &seat).await, Err(Error::BadArgument(_))));
 }
@@ -84,11 +84,14 @@ pub async fn bar_stops_a_library_holder_and_keeps_its_deadline<S: Store>(t: Fixt
     operator.names(&class("node")).await.unwrap();
     store.take();
     for put in [1, 0] {
-        assert!(operator.delegated().bar(&name, 1).await.unwrap().is_ok());
+        assert!(operator.delegated().bar(&name, lease.epoch()).await.unwrap().is_ok());
         t.costs(store.take(), Calls { read: 1, standing: 1, put, ..Calls::default() });
     }
     assert!(matches!(holder.claim(&terms).await, Ok(Claim::Refused(_))));
     assert_eq!(holder.renew(&lease).await, Ok(Renew::Lost));
-    assert_eq!(told(holder.delegated().renew(&name, 1, |_, _| true).await), Err(Some("ann (barred)".to_owned())));
+    assert_eq!(
+        told(holder.delegated().renew(&name, lease.epoch(), |_, _| true).await),
+        Err(Some("ann (barred)".to_owned()))
+    );
     assert!(holder.get(&name).await.unwrap().unwrap().deadline >= before.deadline);
 }

@@ -30,6 +30,17 @@ async fn pair<S: Store>(
     (faulty, leases, t.leases().await)
 }
 
+/// Injects `fault` into the next write of a lease.
+pub(super) fn at_first_write(fault: Fault) -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
+    let mut fault = Some(fault);
+    move |call| fault.take_if(|_| is_lease_write(call)).unwrap_or(Fault::None)
+}
+
+/// A claim can also write to `epochs`, if a slow broker has let its check lapse.
+fn is_lease_write(call: &Call<'_>) -> bool {
+    call.verb == Verb::Put && !call.bucket.ends_with("_epochs")
+}
+
 /// Waits until a peer is granted the resource of an unfinished claim.
 async fn peer_is_granted<S: Store>(t: &Fixture<S>, leases: &Leases<S>, name: &str) -> Lease {
     eventually(&t.env, "a peer is granted", || async {
@@ -67,7 +78,7 @@ pub async fn a_store_that_cannot_be_asked_is_unknown_in_every_verb<S: Store>(t: 
         unknown(leases.get(&resource("worker:a")).await.unwrap_err());
         unknown(leases.list(&class("seat"), &ReadConsistency::Leader).await.unwrap_err());
         unknown(leases.list(&class("worker"), &ReadConsistency::Leader).await.unwrap_err());
-        unknown(leases.hints(&class("seat")).await.unwrap_err());
+        unknown(leases.hints(&["a"]).await.unwrap_err());
         faulty.choose(|_| Fault::None);
         let answer = leases.renew(&lease).await;
         assert_eq!(answer.clone().unwrap(), Renew::Extended, "the lease was held all along");
@@ -94,18 +105,18 @@ pub async fn an_unanswered_renewal_may_still_land<S: Store>(t: Fixture<S>) {
     assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
 }
 
-/// A claim that loses the reply to one of its writes is unknown, and rolls back.
+/// A claim that loses the reply to its write is unknown, and rolls back.
 pub async fn a_claim_without_an_answer_gives_the_resource_back<S: Store>(t: Fixture<S>) {
-    for (kind, made) in [("seat", 2), ("worker", 3)] {
+    for kind in ["seat", "worker"] {
         for fault in [Fault::DropRequest, Fault::DropReply, Fault::Late(Duration::from_millis(60))] {
-            for lost in 0..made {
-                let name = format!("{kind}:{lost}-{fault:?}");
-                let mut writes = 0;
-                let (faulty, leases, direct) = pair(&t, move |call| {
-                    writes += usize::from(call.verb == Verb::Put);
-                    if call.verb == Verb::Put && writes == lost + 1 { fault } else { Fault::None }
-                })
-                .await;
+            for was_released in [false, true] {
+                let name = format!("{kind}:{was_released}-{fault:?}");
+                let (faulty, leases, direct) = pair(&t, |_| Fault::None).await;
+                if was_released {
+                    let former = held(&leases, &terms(&leases, &name, "n0:1")).await;
+                    assert_eq!(leases.release(&former).await.unwrap(), Release::Released);
+                }
+                faulty.choose(at_first_write(fault));
                 let answer = leases.claim(&terms(&leases, &name, "n1:1")).await.unwrap_err();
                 let unknown = answer.unknown().expect("unknown");
                 assert_eq!((unknown.op, &*unknown.resource), ("claim", name.as_str()));
@@ -199,14 +210,9 @@ pub async fn a_listing_from_the_past_leaves_nobody_out<S: Store>(t: Fixture<S>) 
 
 /// One lost reply makes one renewal unknown. The lease is kept.
 pub async fn one_lost_reply_is_not_a_lost_lease<S: Store>(t: Fixture<S>) {
-    let mut writes = 0;
-    let (_faulty, leases, _) = pair(&t, move |call| {
-        writes += usize::from(call.verb == Verb::Put);
-        // The claim makes two writes, and the third is the first renewal.
-        if call.verb == Verb::Put && writes == 3 { Fault::DropReply } else { Fault::None }
-    })
-    .await;
+    let (faulty, leases, _) = pair(&t, |_| Fault::None).await;
     let lease = held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
+    faulty.choose(at_first_write(Fault::DropReply));
     let mut unknown = 0;
     for _ in 0..5 {
         match leases.renew(&lease).await {
@@ -269,7 +275,6 @@ pub async fn no_fault_breaks_the_fence<S: Store>(t: Fixture<S>) {
                             let _unknown_lapses_by_itself = faulty.release(&lease).await;
                         }
                         Ok(Claim::Refused(Refusal::Held { by, .. })) => assert_ne!(*by, *ask.owner, "a winner told no"),
-                        Ok(Claim::Refused(other)) => panic!("{other}"),
                         Err(Error::Unknown(_)) => {}
                         Err(Error::BadArgument(error)) => panic!("{error}"),
                     }
@@ -319,14 +324,15 @@ pub async fn a_give_back_is_not_settled_by_the_past<S: Store>(t: Fixture<S>) {
         leases.get(&resource(name)).await.unwrap();
         assert_eq!(direct.release(&former).await.unwrap(), Release::Released);
         leases.get(&resource(name)).await.unwrap();
-        // The winning write is stored, but its reply is lost. The next read returns the former holder's record.
+        // The first write expects no record. The second is stored, but its reply is lost. The rollback's first read returns
+        // the former holder's record.
         let (mut writes, mut reads) = (0, 0);
         faulty.choose(move |call| {
-            writes += usize::from(call.verb == Verb::Put);
-            reads += usize::from(call.verb == Verb::Read && call.bucket.ends_with("s") && writes > 1);
+            writes += usize::from(is_lease_write(call));
+            reads += usize::from(call.verb == Verb::Read && !call.bucket.ends_with("_epochs") && writes > 2);
             match call.verb {
-                Verb::Put if writes == 1 => Fault::DropReply,
-                Verb::Read if writes > 1 && reads == 1 => Fault::Stale,
+                Verb::Put if writes == 2 => Fault::DropReply,
+                Verb::Read if reads == 1 => Fault::Stale,
                 _ => Fault::None,
             }
         });
@@ -352,7 +358,7 @@ pub async fn a_lost_race_is_not_told_from_the_past<S: Store>(t: Fixture<S>) {
             // The rival's claim is stored first.
             before_it_goes_on(held(&direct, &terms(&direct, name, "n2:1")));
         }
-        if call.verb == Verb::Read && reads == 2 { Fault::Stale } else { Fault::None }
+        if call.verb == Verb::Read && reads == 1 { Fault::Stale } else { Fault::None }
     });
     let refusal = refused(&leases, &terms(&leases, name, "n1:1")).await;
     assert!(matches!(&refusal, Refusal::Held { by, .. } if by == "n2:1"), "{refusal}");
@@ -387,6 +393,8 @@ pub async fn a_give_back_touches_no_other_owners_lease<S: Store>(t: Fixture<S>) 
         let faulty = Faulty::new(t.store.clone(), env.clone(), |_| Fault::None);
         (faulty.clone(), Leases::open(env, &faulty, &t.config()).await.expect("the buckets open"))
     };
+    // The process that creates the bases draws more random numbers than a later one.
+    t.leases().await;
     let ((faulty, one), (_, other)) = (open().await, open().await);
     let granted = Arc::new(Mutex::new(None));
     let (peer, grants, looked) = (other.clone(), granted.clone(), Arc::new(AtomicBool::new(false)));
@@ -444,12 +452,12 @@ pub async fn a_give_back_spares_what_a_sibling_was_granted<S: Store>(t: Fixture<
 pub async fn short_seat_is_judged_by_its_own_streams_clock<S: Store>(t: Fixture<S>) {
     let (faulty, leases, direct) = pair(&t, |_| Fault::None).await;
     let ask = |owner: &str| LeaseRequest::new(resource("seat:a"), owner, Duration::from_secs(20));
-    held(&direct, &ask("n1:1")).await;
+    let lease = held(&direct, &ask("n1:1")).await;
     faulty.choose(|call| match call.verb {
         Verb::Index if call.bucket.ends_with("_epochs") => Fault::ClockAhead(Duration::from_secs(3600)),
         _ => Fault::None,
     });
-    assert_eq!(refused(&leases, &ask("n2:1")).await, Refusal::Held { by: "n1:1".into(), epoch: Some(1) });
+    assert_eq!(refused(&leases, &ask("n2:1")).await, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.epoch()) });
 }
 
 /// A new leader stores the release, a peer claims the seat, and only then does the old leader refuse the release.
@@ -467,5 +475,5 @@ pub async fn release_refused_after_a_peer_claimed_is_a_release<S: Store>(t: Fixt
         _ => Fault::None,
     });
     assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
-    assert_eq!(granted.lock().take().expect("the peer was granted").epoch(), lease.epoch() + 1);
+    assert!(granted.lock().take().expect("the peer was granted").epoch() > lease.epoch());
 }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Landing};
 use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Release};
-use engine::store::counting::Counting;
+use engine::store::counting::Calls;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::{ReadConsistency, Store};
 use futures_util::future::{join, join_all};
 
+use crate::bench::ClassCalls;
 use crate::{Fixture, class, held, terms};
 
 /// Longer than any of these tests.
@@ -64,27 +65,32 @@ pub async fn rivals_for_many_seats_get_each_seat_once<S: Store>(t: Fixture<S>) {
     }
 }
 
-/// The first claim shows that seats have records. The others are then read in one batch.
+/// A burst reads nothing ahead after one that met no record. Once a claim meets one, the next burst is read in one batch.
 pub async fn many_released_seats_are_read_together<S: Store>(t: Fixture<S>) {
     let peer = t.leases_of(TTL).await;
     let before: Vec<Lease> = peer.claim_all(&requests(&peer, 31, "n2:1")).await.into_iter().map(granted).collect();
     for release in join_all(before.iter().map(|lease| peer.release(lease))).await {
         assert_eq!(release, Ok(Release::Released));
     }
-    let counting = Counting::new(t.store.clone());
-    let leases = t.leases_on(&counting, t.config()).await;
-    let all = requests(&leases, 31, "n1:1");
-    held(&leases, &all[0]).await;
-    // These claims use none of the records that were read for them, and leave none behind.
-    let invalid = Vec::from_iter(all[1..].iter().map(|terms| LeaseRequest { ttl: Duration::ZERO, ..terms.clone() }));
-    assert!(leases.claim_all(&invalid).await.iter().all(|answer| matches!(answer, Err(Error::BadArgument(_)))));
-    counting.take();
-    let epochs: Vec<u64> =
-        leases.claim_all(&all[1..]).await.into_iter().map(|answer| granted(answer).epoch()).collect();
-    assert_eq!(epochs, [2; 30]);
-    let calls = counting.take();
-    // The single reads are checks of the gate.
-    assert!(!t.counts || calls.copy == 1 && calls.put == 60 && calls.read <= 2, "{calls:?}");
+    let (store, [calls]) = ClassCalls::count(&t, ["seat"]);
+    let leases = t.leases_on(&store, t.config()).await;
+    let all = requests(&leases, 41, "n1:1");
+    let (released, fresh) = all.split_at(before.len());
+    for (burst, copy) in fresh.chunks(5).zip([1, 0]) {
+        for answer in leases.claim_all(burst).await {
+            granted(answer);
+        }
+        t.costs(calls.take(), Calls { copy, put: 5, ..Calls::default() });
+    }
+    held(&leases, &released[0]).await;
+    calls.take();
+    for (answer, former) in leases.claim_all(&released[1..]).await.into_iter().zip(&before[1..]) {
+        assert!(granted(answer).epoch() > former.epoch());
+    }
+    let made = calls.take();
+    // A stale replica shows a seat as held, and its claim then reads it.
+    let read = if t.lags() { made.read } else { 0 };
+    t.costs(made, Calls { copy: 1, put: 30, read, ..Calls::default() });
 }
 
 /// An outage costs a large call the time of one burst.

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::record::lease::EpochRecord;
+use coordproto::record::hints::HintRecord;
 use coordproto::slot::{DUTIES, EPOCHS, LEASES};
 use engine::env::Env;
 use engine::lease::{Config, LeaseRequest, LeaseState, Leases, Refusal, Release, Renew};
 use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
 
+use crate::bench::{bucket, stored};
 use crate::{Fixture, class, eventually, held, refused, resource, terms};
 
 /// A renewed lease has a later deadline and is otherwise as it was.
@@ -93,14 +94,13 @@ pub async fn a_former_holder_touches_nothing<S: Store>(t: Fixture<S>) {
     for name in ["seat:a", "worker:a"] {
         let former = held(&leases, &terms(&leases, name, "n1:1")).await;
         assert_eq!(leases.release(&former).await.unwrap(), Release::Released, "{name}");
-        held(&leases, &terms(&leases, name, "n2:1")).await;
+        let next = held(&leases, &terms(&leases, name, "n2:1")).await;
         let before = leases.get(&resource(name)).await.unwrap();
         assert_eq!(leases.renew(&former).await.unwrap(), Renew::Lost, "{name}");
         assert_eq!(leases.release(&former).await.unwrap(), Release::NotHeld, "{name}");
         assert_eq!(leases.get(&resource(name)).await.unwrap(), before, "{name}");
-        // A later epoch of the same owner is another lease.
         let own = leases.get(&resource(name)).await.unwrap().expect("held");
-        assert_eq!((own.owner.as_str(), own.epoch), ("n2:1", 2));
+        assert_eq!((own.owner.as_str(), own.epoch), ("n2:1", next.epoch()));
     }
 }
 
@@ -132,7 +132,7 @@ pub async fn what_does_not_decode_is_unknown_and_never_free<S: Store>(t: Fixture
         let put = bucket.put(resource(name).key(), Write::Value(Bytes::from_static(value)), Expect::Any).await.unwrap();
         assert!(matches!(put, Put::Stored(_)));
     };
-    let newer = br#"{"resource":"seat:a","owner":"n9:1","epoch":4,"ttl_ms":45000,"protocol":3,"shard":{"of":2}}"#;
+    let newer = br#"{"resource":"seat:a","owner":"n9:1","epoch":4,"ttl_ms":45000,"protocol":9,"shard":{"of":2}}"#;
     write(&LEASES, "seat:a", newer).await;
     assert_eq!(leases.get(&resource("seat:a")).await.unwrap().expect("held").epoch, 4);
 
@@ -147,64 +147,10 @@ pub async fn what_does_not_decode_is_unknown_and_never_free<S: Store>(t: Fixture
     write(&DUTIES, "worker:b", b"garbage").await;
     undecodable(leases.get(&resource("worker:b")).await.unwrap_err());
 
-    // An undecodable counter never restarts at 1.
-    let hinted = LeaseRequest { preferred: Some("n7".into()), ..terms(&leases, "seat:hinted", "n1:1") };
-    held(&leases, &hinted).await;
-    write(&EPOCHS, "seat:c", b"{}").await;
-    let claim = leases.claim(&terms(&leases, "seat:c", "n1:1")).await.unwrap_err();
-    undecodable(claim.unknown().expect("unknown").clone());
-    let hints = leases.hints(&class("seat")).await.unwrap();
-    assert_eq!(hints, [(resource("seat:hinted"), "n7".to_owned())], "one that cannot be read hides no other hint");
-    let epochs = t.store.open(&open(&EPOCHS)).await.unwrap();
-    let removed = epochs.put(resource("seat:d").key(), Write::Removal, Expect::Any).await.unwrap();
-    assert!(matches!(removed, Put::Stored(_)));
-    let claim = leases.claim(&terms(&leases, "seat:d", "n1:1")).await.unwrap_err();
-    undecodable(claim.unknown().expect("unknown").clone());
-}
-
-/// After a lost or outdated counter, the lease's own record shows the last epoch. A counter at its maximum grants nothing
-/// more.
-pub async fn a_counter_never_starts_again<S: Store>(t: Fixture<S>) {
-    let leases = t.leases().await;
-    let Config { prefix, lease_ttl, replicas, .. } = t.config();
-    let epochs = t.store.open(&BucketSpec::of(&EPOCHS, &prefix, lease_ttl, replicas)).await.unwrap();
-    for name in ["seat:a", "worker:a"] {
-        for tenure in 1..=3 {
-            let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
-            assert_eq!(lease.epoch(), tenure);
-            assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
-        }
-        epochs.purge(resource(name).key(), u64::MAX - 1).await.unwrap();
-        let lease = held(&leases, &terms(&leases, name, "n2:1")).await;
-        assert_eq!(lease.epoch(), 4, "{name}: after the counter was lost");
-        assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
-        let back = format!(r#"{{"resource":"{name}","epoch":2,"preferred":"n7","minted":{{"by":"n9"}}}}"#);
-        assert!(matches!(
-            epochs.put(resource(name).key(), Write::Value(back.into()), Expect::Any).await.unwrap(),
-            Put::Stored(_)
-        ));
-        let lease = held(&leases, &terms(&leases, name, "n3:1")).await;
-        assert_eq!(lease.epoch(), 5, "{name}: after the counter went back");
-        assert_eq!(leases.get(&resource(name)).await.unwrap().expect("held").preferred.as_deref(), Some("n7"));
-        // The holder's repeated claim with another hint also writes the counter. Fields of a newer build survive both
-        // writes.
-        let hinting = LeaseRequest { preferred: Some("n8".to_owned()), ..terms(&leases, name, "n3:1") };
-        assert_eq!(held(&leases, &hinting).await.epoch(), 5, "{name}");
-        let counter = epochs.get(resource(name).key()).await.unwrap().and_then(|version| version.value).unwrap();
-        let counter = EpochRecord::decode(&counter).unwrap();
-        assert_eq!((counter.epoch, counter.preferred.as_deref()), (5, Some("n8")));
-        assert_eq!(counter.newer["minted"], serde_json::json!({"by": "n9"}));
-        let lease = held(&leases, &terms(&leases, name, "n3:1")).await;
-        assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
-        let end = format!(r#"{{"resource":"{name}","epoch":{}}}"#, u64::MAX);
-        assert!(matches!(
-            epochs.put(resource(name).key(), Write::Value(end.into()), Expect::Any).await.unwrap(),
-            Put::Stored(_)
-        ));
-        let error = leases.claim(&terms(&leases, name, "n1:1")).await.unwrap_err();
-        assert!(error.to_string().contains("at its end"), "{error}");
-        assert_eq!(leases.get(&resource(name)).await.unwrap(), None);
-    }
+    leases.store_hints("n7", &HintRecord::of(["a"])).await.unwrap();
+    stored(&bucket(&t, &EPOCHS).await, &HintRecord::key("n8").unwrap(), "garbage").await;
+    let hints = leases.hints(&["a"]).await.unwrap();
+    assert_eq!(hints, [("a", "n7".to_owned())], "one that cannot be read hides no other hint");
 }
 
 /// A removal marker reads as absent, and a claim writes over it.
@@ -221,7 +167,7 @@ pub async fn a_removed_lease_reads_as_free<S: Store>(t: Fixture<S>) {
         t.lists(vec![], listed).await;
         assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost);
         assert_eq!(leases.release(&lease).await.unwrap(), Release::NotHeld);
-        assert_eq!(held(&leases, &terms(&leases, name, "n2:1")).await.epoch(), 2);
+        assert!(held(&leases, &terms(&leases, name, "n2:1")).await.epoch() > lease.epoch());
     }
 }
 

@@ -307,8 +307,6 @@ pub async fn a_renewal_carries_a_listing_of_the_leases<S: Store>(t: Fixture<S>) 
     let node = held(&leases, &terms(&leases, "node:n1", "n1:1")).await;
     let seat = held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
     let duty = held(&leases, &terms(&leases, "worker:a", "n1:1")).await;
-    // Before its first renewal, a seat's epoch needs a listing of its own.
-    assert_eq!(leases.renew(&seat).await.unwrap(), Renew::Extended);
     // The seat was claimed after the node's last renewal, so only the next renewal proves it.
     assert_eq!(leases.renew(&node).await.unwrap(), Renew::Extended);
     counting.take();

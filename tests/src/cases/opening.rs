@@ -29,9 +29,9 @@ pub async fn the_first_nodes_ttl_is_in_force<S: Store>(t: Fixture<S>) {
 pub async fn the_ttl_in_force_can_be_asked_for<S: Store>(t: Fixture<S>) {
     let leases = t.leases_of(Duration::from_micros(45_000_300)).await;
     assert_eq!(leases.lease_ttl(), Duration::from_secs(45));
-    held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
+    let lease = held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
     let peer = refused(&leases, &terms(&leases, "seat:a", "n2:1")).await;
-    assert_eq!(peer, Refusal::Held { by: "n1:1".into(), epoch: Some(1) });
+    assert_eq!(peer, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.epoch()) });
 }
 
 /// A bucket with too few replicas is refused, and the error has both counts. One with more is accepted.

@@ -127,7 +127,7 @@ pub async fn where_even_a_marker_is_too_large_nothing_is_said<S: Store>(t: Fixtu
     store.choose(|call| if call.verb == Verb::Put { Fault::TooLarge } else { Fault::None });
     let by = t.env.now() + LIST_WITHIN;
     let Err(OpenError::Unknown(opened)) = Leases::open(t.env.clone(), &store, &t.config()).await else {
-        panic!("what protocol it speaks was not told");
+        panic!("the bases were created");
     };
     let told: [Error; 5] = [
         cooldowns.report(&Credential::new("vendor", b"key").unwrap(), at()).await.unwrap_err().into(),
@@ -136,7 +136,9 @@ pub async fn where_even_a_marker_is_too_large_nothing_is_said<S: Store>(t: Fixtu
         positions.barrier(by).await.unwrap_err().into(),
         opened.into(),
     ];
-    for (told, op) in told.into_iter().zip(["report", "resume", "delete", "barrier", "declare protocol"]) {
+    // A single replica is read without a barrier, so its first write is the migration's.
+    let opening = if t.replicas > 1 { "open base" } else { "barrier" };
+    for (told, op) in told.into_iter().zip(["report", "resume", "delete", "barrier", opening]) {
         let unknown = told.unknown().unwrap_or_else(|| panic!("{op}: {told}"));
         assert!(matches!(unknown.cause, Cause::TooLarge(_)), "{unknown}");
         assert_eq!((unknown.op, unknown.landing), (op, Landing::Settled), "{unknown}");
@@ -289,11 +291,16 @@ pub async fn the_largest_value_that_nobody_can_read_is_by_its_familys_rule<S: St
     let put = async |slot: &Slot, key: &str| stored(&bucket(&t, slot).await, &raw_key(key), large.clone()).await;
 
     let leases = t.leases().await;
-    for (slot, name) in [(&LEASES, "seat:a"), (&DUTIES, "worker:a"), (&EPOCHS, "seat:b")] {
+    for (slot, name) in [(&LEASES, "seat:a"), (&DUTIES, "worker:a")] {
         put(slot, resource(name).key().as_str()).await;
         unreadable(leases.claim(&terms(&leases, name, "n1:1")).await);
     }
     unreadable(leases.get(&resource("seat:a")).await);
+    put(&EPOCHS, LEASES.name).await;
+    let Err(OpenError::Unknown(opened)) = Leases::open(t.env.clone(), store, &t.config()).await else {
+        panic!("a base was read");
+    };
+    unreadable(Err::<(), _>(opened));
 
     // Undecodable claims and cooldowns are ignored. Records that count by existing still count.
     let deliveries = DeliveryClaims::open(store, &settings).await.unwrap();

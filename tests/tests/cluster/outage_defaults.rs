@@ -223,7 +223,7 @@ impl Fleet {
             (
                 &slot::EPOCHS,
                 Box::pin(async {
-                    let hints = async { unknown(self.leases.hints(&class("seat")).await) };
+                    let hints = async { unknown(self.leases.hints(&["a"]).await) };
                     let (claimed, ()) = join(self.is_claimed("seat:new"), hints).await;
                     assert!(!claimed, "nobody is given an epoch");
                     Way::Closed

@@ -1,18 +1,16 @@
 //! A store that loses recent writes while nodes run: restored from an older backup, or kept in memory and restarted.
 //!
-//! The nodes continue to work, and no resource that they know gets the same epoch twice.
+//! The nodes continue to work, and every later fencing token is higher, also for a node that starts afterwards.
 
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use coordproto::answer::Cause;
 use coordproto::api::requests::Storage;
-use coordproto::record::lease::EpochRecord;
-use coordproto::slot::EPOCHS;
 use engine::lease::{Claim, Lease, Leases, Release, Renew};
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{Bucket, BucketSpec, ReadConsistency, Store};
+use engine::store::nats::Nats;
+use engine::store::{ReadConsistency, Store};
 use futures_util::future::join_all;
 use tests::{Brokers, class, eventually, terms};
 
@@ -52,27 +50,13 @@ async fn handed_on(brokers: &Brokers, leases: &Leases<impl Store>, name: &str) -
     claim(brokers, leases, name, "n4:1").await
 }
 
-/// Sends heartbeats until the counter of a resource has reached an epoch.
-async fn counter_is_raised(brokers: &Brokers, leases: &Leases<impl Store>, epochs: &NatsBucket, lease: &Lease) {
-    eventually(&brokers.env, "a heartbeat raises the counters", || async {
-        let _answers = leases.renew_all(&[]).await;
-        let counter = epochs.get(lease.resource().key()).await.ok()??.value?;
-        (EpochRecord::decode(&counter).expect("a counter").epoch >= lease.epoch()).then_some(())
-    })
-    .await;
-}
-
 #[test]
 fn store_restored_from_an_older_copy_serves_running_nodes() {
     for members in [1, 3] {
         with_own_brokers(members, async |brokers| {
             let (env, config) = (&brokers.env, brokers.config("restored", TTL));
             let copy = |of: &Path| of.with_extension("copy");
-            let store = brokers.store().await;
-            let faulty = Faulty::new(store.clone(), env.clone(), |_| Fault::None);
-            let leases = Leases::open(env.clone(), &faulty, &config).await.expect("the buckets open");
-            let epochs = BucketSpec::of(&EPOCHS, "restored", TTL, config.replicas);
-            let epochs = store.open(&epochs).await.expect("the bucket opens");
+            let leases = brokers.leases(&brokers.store().await, &config).await;
             let kept = Box::pin(claim(brokers, &leases, "seat:kept", "n1:1")).await;
             while_stopped(brokers, |directory| run("cp", &[directory, &copy(directory)])).await;
 
@@ -85,27 +69,19 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
             })
             .await;
 
-            // The first attempt to raise this counter gets no answer.
-            let mut fails = true;
-            faulty.choose(move |call| match call.verb {
-                Verb::Read if call.about.contains("unseen") && std::mem::take(&mut fails) => Fault::DropRequest,
-                _ => Fault::None,
-            });
             let began = env.now();
             let took = |what: &str| println!("{members} members, {what}: after {:?}", env.now().since(began));
             let listed = definite(brokers, async || leases.list(&class("seat"), &ReadConsistency::Leader).await).await;
             took("listed");
             assert_eq!(listed.iter().map(|view| view.resource.name()).collect::<Vec<_>>(), ["seat:kept"]);
-            let next = Box::pin(claim(brokers, &leases, "seat:later", "n5:1")).await;
-            took("claimed");
-            assert!(next.epoch() > later.epoch(), "{} after {}", next.epoch(), later.epoch());
 
-            // A node that started after the store lost its writes.
-            counter_is_raised(brokers, &leases, &epochs, &unseen).await;
-            took("counters raised");
+            // This node knows nothing of the lost writes, and claims before the running one can store a base.
             let other = brokers.leases(&brokers.store().await, &config).await;
             let next = Box::pin(claim(brokers, &other, "seat:unseen", "n6:1")).await;
             assert!(next.epoch() > unseen.epoch(), "{} after {}", next.epoch(), unseen.epoch());
+            let next = Box::pin(claim(brokers, &leases, "seat:later", "n5:1")).await;
+            took("claimed");
+            assert!(next.epoch() > later.epoch(), "{} after {}", next.epoch(), later.epoch());
 
             assert_eq!(renewed(brokers, &leases, later.clone()).await.0, Renew::Lost, "its record was not in the copy");
             took("lost");
@@ -117,7 +93,8 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
     }
 }
 
-/// In a cluster, an in-memory stream comes back empty. A single broker forgets it until a booting node opens it again.
+/// In a cluster, an in-memory stream comes back empty, and a single broker forgets it. Only a booting node creates the
+/// bases of the tokens again.
 #[test]
 fn streams_in_memory_that_come_back_empty_serve_running_nodes() {
     for members in [1, 3] {
@@ -127,10 +104,13 @@ fn streams_in_memory_that_come_back_empty_serve_running_nodes() {
             let leases = brokers.leases(&in_memory().await, &config).await;
             let held = handed_on(brokers, &leases, "seat:held").await;
             while_stopped(brokers, |_| {}).await;
-            if members == 1 {
-                println!("1 member, before a node boots: {:?}", leases.get(held.resource()).await);
-                brokers.leases(&in_memory().await, &config).await;
-            }
+            let ask = terms(&leases, "seat:new", "n5:1");
+            eventually(env, "a claim names the loss", || async {
+                let error = leases.claim(&ask).await.expect_err("no base is stored");
+                matches!(error.unknown().expect("unknown").cause, Cause::BucketLost(_)).then_some(())
+            })
+            .await;
+            brokers.leases(&in_memory().await, &config).await;
 
             let began = env.now();
             let took = |what: &str| println!("{members} members, {what}: after {:?}", env.now().since(began));

@@ -48,7 +48,6 @@ async fn contend(brokers: &Brokers, own: &Node, other: &Node, ask: &LeaseRequest
     let lease = match claimed(brokers, &own.leases, ask).await {
         Claim::Held(lease) => lease,
         Claim::Refused(Refusal::Held { by, .. }) => return assert_ne!(*by, *ask.owner, "{name}: a winner was told no"),
-        Claim::Refused(other) => panic!("{other}"),
     };
     let before = winners.lock().insert(name.to_owned(), lease.clone());
     assert!(before.is_none(), "{name}: two winners, {before:?} and {lease:?}");

@@ -232,8 +232,8 @@ fn twenty_follows_hear_of_every_pause_through_changes_of_leader() {
 /// Watchers are not notified of an expiry. A node must list to notice a dead one.
 #[test]
 fn a_lapsed_lease_is_told_to_nobody_and_is_off_the_list() {
-    fn owner(_: &Key, _: u64, value: &Bytes) -> Result<Option<String>, Cause> {
-        LeaseRecord::decode(value).map(|record| record.owner)
+    fn owner(_: &Key, revision: u64, value: &Bytes) -> Result<Option<String>, Cause> {
+        LeaseRecord::decode(value, revision).map(|record| record.owner)
     }
 
     on_shared_brokers(async |brokers| {

@@ -3,120 +3,130 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::lease::THREE_WRITES_PROTOCOL;
+use coordproto::record::hints::HintRecord;
 use coordproto::slot::LEASES;
 use engine::env::Env;
-use engine::lease::{Claim, Config, Lease, LeaseRequest, Leases, Release, Renew};
+use engine::jetstream::Meter;
+use engine::lease::{CHECK_LIFETIME, Claim, Lease, LeaseRequest, Leases, Release, Renew};
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, ReadConsistency, Store};
-use tests::{Brokers, GATE_CLEAR_FOR, class, eventually, held, resource, terms};
+use futures_util::future::join_all;
+use tests::{Brokers, class, eventually, held, resource, terms};
 
-use crate::Counted;
+use crate::{Counted, RUNS};
+
+/// So long that no opening of a base ends during the test.
+const TTL: Duration = Duration::from_secs(3600);
+
+const KINDS: [(&str, &str); 3] = [("seat", "seat:a"), ("presence", "node:a"), ("duty", "worker:a")];
 
 impl Counted {
-    async fn held(&mut self, operation: String, leases: &Leases<Nats>, terms: &LeaseRequest) -> Lease {
-        until_the_gate_is_due().await;
-        match self.of(operation, leases.claim(terms)).await.expect("a definite answer") {
-            Claim::Held(lease) => lease,
-            Claim::Refused(refusal) => panic!("{}: {refusal}", terms.resource),
+    /// Claims each of these leases, and counts the usual claim.
+    async fn claims(&mut self, operation: &str, leases: &Leases<Nats>, names: &[String], owner: &str) -> Vec<Claim> {
+        let mut claims = Vec::new();
+        let mut runs = Vec::new();
+        for name in names {
+            let (claim, cost) = Box::pin(Meter::measure(leases.claim(&terms(leases, name, owner)))).await;
+            claims.push(claim.expect("a definite answer"));
+            runs.push(((), cost));
+        }
+        self.note_usual(operation, runs);
+        claims
+    }
+
+    async fn grants(&mut self, operation: &str, leases: &Leases<Nats>, names: &[String], owner: &str) -> Vec<Lease> {
+        self.claims(operation, leases, names, owner).await.into_iter().map(granted).collect()
+    }
+}
+
+fn granted(claim: Claim) -> Lease {
+    match claim {
+        Claim::Held(lease) => lease,
+        Claim::Refused(refusal) => panic!("{refusal}"),
+    }
+}
+
+/// A name for each run.
+fn numbered(name: &str) -> Vec<String> {
+    (0..RUNS).map(|run| format!("{name}{run}")).collect()
+}
+
+async fn release_all(leases: &Leases<Nats>, all: &[Lease]) {
+    for lease in all {
+        assert_eq!(leases.release(lease).await, Ok(Release::Released));
+    }
+}
+
+pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats) {
+    counted.family("Leases");
+    let config = brokers.config("claims", TTL);
+    let claimer = brokers.leases(store, &config).await;
+    let peer = brokers.leases(store, &config).await;
+    claims(counted, &claimer, &peer).await;
+    lapsed(counted, &brokers.env, &claimer, &peer).await;
+    after_a_pause(counted, &brokers.env, &claimer).await;
+
+    let leases = brokers.leases(store, &brokers.config("costs", TTL)).await;
+    tenures(counted, &leases).await.expect("nothing is failing");
+    let bucket = store.open(&BucketSpec::of(&LEASES, "costs", TTL, 3)).await.expect("the bucket opens");
+    reads(counted, &leases, &bucket).await.expect("nothing is failing");
+}
+
+async fn claims(counted: &mut Counted, leases: &Leases<Nats>, peer: &Leases<Nats>) {
+    for (kind, name) in KINDS {
+        let names = numbered(name);
+        let row = |case: &str| format!("claim a {kind}, {case}");
+        let all = counted.grants(&row("fresh"), leases, &names, "n1:1").await;
+        let released = counted.of(format!("release a {kind}"), leases.release(&all[0])).await;
+        assert_eq!(released, Ok(Release::Released));
+        release_all(leases, &all[1..]).await;
+        let all = counted.grants(&row("after its own release"), leases, &names, "n1:1").await;
+        release_all(leases, &all).await;
+        counted.grants(&row("after a peer's release"), peer, &names, "n2:1").await;
+        counted.grants(&row("the holder again"), peer, &names, "n2:1").await;
+        for case in ["a peer holds it", "a peer still holds it"] {
+            let claims = counted.claims(&row(case), leases, &names, "n1:1").await;
+            assert!(claims.iter().all(|claim| matches!(claim, Claim::Refused(_))), "{claims:?}");
         }
     }
 }
 
-/// The rows are those of a claim that checks the gate itself.
-async fn until_the_gate_is_due() {
-    Env::system().sleep(GATE_CLEAR_FOR).await;
-}
-
-pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats) {
-    let leases = brokers.leases(store, &brokers.config("costs", Duration::from_secs(45))).await;
-    counted.family("Leases");
-    claims(counted, &leases).await;
-    lapsed(counted, brokers, store).await;
-    Box::pin(guesses(counted, brokers, store)).await.expect("nothing is failing");
-    tenures(counted, &leases).await.expect("nothing is failing");
-    let spec = BucketSpec::of(&LEASES, "costs", Duration::from_secs(45), 3);
-    let bucket = store.open(&spec).await.expect("the bucket opens");
-    reads(counted, &leases, &bucket).await.expect("nothing is failing");
-}
-
-const KINDS: [(&str, &str); 3] = [("seat", "seat:a"), ("presence", "node:a"), ("duty", "worker:a")];
-
-async fn claims(counted: &mut Counted, leases: &Leases<Nats>) {
-    let first = terms(leases, "seat:first", "n1:1");
-    let first = counted.held("claim a seat, the first of a process".to_owned(), leases, &first).await;
-    assert_eq!(leases.release(&first).await, Ok(Release::Released));
-    for (kind, name) in KINDS {
-        let (ask, peer) = (terms(leases, name, "n1:1"), terms(leases, name, "n2:1"));
-        let lease = counted.held(format!("claim a {kind}, fresh"), leases, &ask).await;
-        assert_eq!(leases.renew(&lease).await, Ok(Renew::Extended));
-        until_the_gate_is_due().await;
-        let refused = counted.of(format!("claim a {kind}, a peer holds it"), leases.claim(&peer)).await;
-        assert!(matches!(refused.expect("a definite answer"), Claim::Refused(_)));
-        let released = counted.of(format!("release a {kind}"), leases.release(&lease)).await;
-        assert_eq!(released.expect("a definite answer"), Release::Released);
-        let lease = counted.held(format!("claim a {kind}, released"), leases, &peer).await;
-        assert_eq!(leases.renew(&lease).await, Ok(Renew::Extended));
-        counted.held(format!("claim a {kind}, the holder again"), leases, &peer).await;
-    }
-}
-
-/// Seats before their first renewal, seats of another process, and a seat beside release 0.1.0.
-async fn guesses(counted: &mut Counted, brokers: &Brokers, store: &Nats) -> Result<(), Unknown> {
-    let config = brokers.config("guesses", Duration::from_secs(45));
-    let (peer, leases) = (brokers.leases(store, &config).await, brokers.leases(store, &config).await);
-    for n in 0..100 {
-        held(&peer, &terms(&peer, &format!("seat:s{n}"), "n2:1")).await;
-    }
-    let list = async || leases.list(&class("seat"), &ReadConsistency::Leader).await;
-    assert_eq!(counted.least("list 100 seats, before their first renewal", list).await?.len(), 100);
-    assert!(counted.of("get a seat, before its first renewal", leases.get(&resource("seat:s0"))).await?.is_some());
-    let spec = BucketSpec::of(&LEASES, &config.prefix, config.lease_ttl, config.replicas);
-    let bucket = store.open(&spec).await.expect("the bucket opens");
-    held(&leases, &terms(&leases, "seat:fresh", "n1:1")).await;
-    for (operation, name) in [("lapsed, after a wrong guess", "seat:s1"), ("lapsed, as the one before", "seat:s2")] {
-        bucket.purge(resource(name).key(), u64::MAX - 1).await?;
-        counted.held(format!("claim a seat, {operation}"), &leases, &terms(&leases, name, "n1:1")).await;
-    }
-    let _old = brokers.leases(store, &Config { protocol: THREE_WRITES_PROTOCOL, ..config }).await;
-    held(&leases, &terms(&leases, "seat:finds-the-key", "n1:1")).await;
-    counted
-        .held("claim a seat, beside release 0.1.0".to_owned(), &leases, &terms(&leases, "seat:beside", "n1:1"))
-        .await;
-    Ok(())
-}
-
-/// A lease whose holder is gone. The claimer is a normal node that sends heartbeats.
-async fn lapsed(counted: &mut Counted, brokers: &Brokers, store: &Nats) {
-    let ttl = Duration::from_secs(3);
-    let leases = brokers.leases(store, &brokers.config("lapsing", ttl)).await;
-    let lapse = async |name: &str| {
-        held(&leases, &terms(&leases, name, "n1:1")).await;
-        eventually(&brokers.env, "the lease lapses", || async {
-            leases.get(&resource(name)).await.expect("nothing is failing").is_none().then_some(())
-        })
-        .await;
+/// The record of a duty stays after its deadline.
+async fn lapsed(counted: &mut Counted, env: &Env, leases: &Leases<Nats>, peer: &Leases<Nats>) {
+    let names = numbered("worker:lapsed");
+    let lapse = async |name: &String| {
+        let short = LeaseRequest::new(resource(name), "n2:1", Duration::from_secs(3));
+        held(peer, &short).await;
+        let is_free =
+            || async { leases.get(&short.resource).await.expect("nothing is failing").is_none().then_some(()) };
+        eventually(env, "the lease lapses", is_free).await;
     };
-    for (kind, name) in KINDS {
-        lapse(name).await;
-        leases.renew_all(&[]).await;
-        let ask = terms(&leases, name, "n2:1");
-        counted.held(format!("claim a {kind}, lapsed"), &leases, &ask).await;
+    join_all(names.iter().map(lapse)).await;
+    counted.grants("claim a duty, lapsed", leases, &names, "n1:1").await;
+}
+
+/// Each bucket has its own check, so one pause serves both rows.
+async fn after_a_pause(counted: &mut Counted, env: &Env, leases: &Leases<Nats>) {
+    let duty = terms(leases, "worker:paused", "n1:1");
+    let mut lease = held(leases, &duty).await;
+    let mut fresh = Vec::new();
+    let mut again = Vec::new();
+    for name in numbered("seat:paused") {
+        assert_eq!(leases.release(&lease).await, Ok(Release::Released));
+        env.sleep(CHECK_LIFETIME).await;
+        fresh.push(Box::pin(Meter::measure(held(leases, &terms(leases, &name, "n1:1")))).await);
+        let (next, cost) = Box::pin(Meter::measure(held(leases, &duty))).await;
+        lease = next;
+        again.push(((), cost));
     }
-    // After a TTL without a heartbeat, a claim also announces its protocol version. It skips this if a recent check made it
-    // unnecessary.
-    for (kind, name) in KINDS {
-        lapse(&format!("{name}-quiet")).await;
-        let ask = terms(&leases, &format!("{name}-quiet"), "n2:1");
-        counted.held(format!("claim a {kind}, lapsed, after a TTL without a heartbeat"), &leases, &ask).await;
-    }
+    counted.note_usual("claim a seat, fresh, after a second without a claim", fresh);
+    counted.note_usual("claim a duty, after its own release and a second without a claim", again);
 }
 
 async fn tenures(counted: &mut Counted, leases: &Leases<Nats>) -> Result<(), Unknown> {
     let mut seats = Vec::new();
     for i in 0..100 {
-        let ask = LeaseRequest { preferred: Some("n1".to_owned()), ..terms(leases, &format!("seat:s{i:02}"), "n1:1") };
-        seats.push(held(leases, &ask).await);
+        seats.push(held(leases, &terms(leases, &format!("seat:s{i:02}"), "n1:1")).await);
     }
     let renewed = counted.of("renew a seat", leases.renew(&seats[0])).await?;
     assert_eq!(renewed, Renew::Extended);
@@ -139,6 +149,7 @@ async fn reads(counted: &mut Counted, leases: &Leases<Nats>, bucket: &NatsBucket
         held(leases, &terms(leases, &format!("worker:w{i}"), "n1:1")).await;
     }
     for (kind, name) in KINDS {
+        held(leases, &terms(leases, name, "n1:1")).await;
         assert!(counted.of(format!("get a {kind}"), leases.get(&resource(name))).await?.is_some());
     }
     assert_eq!(counted.of("get a free seat", leases.get(&resource("seat:free"))).await?, None);
@@ -157,7 +168,11 @@ async fn reads(counted: &mut Counted, leases: &Leases<Nats>, bucket: &NatsBucket
     // A barrier with a late acknowledgement is written again. `least` ignores that extra cost.
     let barrier = counted.least("a barrier", async || bucket.barrier(bucket.deadline()).await).await?;
     assert!(barrier.revision > 0);
-    let hints = async || leases.hints(&class("seat")).await;
+    let seats = Vec::from_iter((0..100).map(|i| format!("s{i:02}")));
+    let seats = Vec::from_iter(seats.iter().map(String::as_str));
+    let record = HintRecord::of(seats.iter().copied());
+    counted.of("store the hints of 100 seats", leases.store_hints("n1", &record)).await.expect("a small record");
+    let hints = async || leases.hints(&seats).await;
     assert_eq!(counted.least("the hints of 100 seats", hints).await?.len(), 100);
     Ok(())
 }

@@ -14,8 +14,8 @@ use tokio::runtime::Runtime;
 
 const PAGE: &str = include_str!("README.md");
 
-/// The documented maximum cost of any claim: requests and round trips.
-const CLAIM_MOST: (u64, u64) = (6, 4);
+/// How often a repeatable operation is measured.
+const RUNS: usize = 5;
 
 /// A family and its operation, requests, sequential round trips.
 type Row = (String, u64, u64);
@@ -43,20 +43,32 @@ impl Counted {
 }
 
 impl Counted {
-    /// Measures a repeatable read several times. Stale replicas and late replies cost extra requests, so it keeps the runs
-    /// with the fewest. Of those it takes the median of the rounds, because a late reply can also join two rounds.
+    /// Measures a repeatable read several times, and returns the result of its usual run.
     async fn least<T, E>(&mut self, operation: &str, work: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
         let mut runs = Vec::new();
-        for _ in 0..5 {
+        for _ in 0..RUNS {
             runs.push(Box::pin(Meter::measure(work())).await);
         }
-        runs.sort_by_key(|(output, cost)| (output.is_err(), cost.requests, cost.rounds));
-        let fewest = runs[0].1.requests;
-        let equal = runs.iter().take_while(|(output, cost)| output.is_ok() && cost.requests == fewest).count();
-        let (output, cost) = runs.swap_remove(equal / 2);
+        if runs.iter().any(|(output, _)| output.is_ok()) {
+            runs.retain(|(output, _)| output.is_ok());
+        }
+        self.note_usual(operation, runs)
+    }
+
+    fn note_usual<T>(&mut self, operation: &str, runs: Vec<(T, Cost)>) -> T {
+        let (output, cost) = usual_run(runs);
         self.rows.push((format!("{}: {operation}", self.family), cost));
         output
     }
+}
+
+/// Stale replicas, late replies and the checks of a base cost extra requests, so this keeps the runs with the fewest. Of those
+/// it takes the median of the rounds, because a late reply can also join two rounds.
+fn usual_run<T>(mut runs: Vec<(T, Cost)>) -> (T, Cost) {
+    runs.sort_by_key(|(_, cost)| (cost.requests, cost.rounds));
+    let fewest = runs[0].1.requests;
+    let equal = runs.iter().take_while(|(_, cost)| cost.requests == fewest).count();
+    runs.swap_remove(equal / 2)
 }
 
 /// The rows of the page, each with the heading of its family.
@@ -91,11 +103,6 @@ fn every_operation_costs_exactly_what_the_table_says() {
         counted.rows.into_iter().map(|(operation, cost)| (operation, cost.requests, cost.rounds)).collect();
     for (operation, requests, rounds) in &found {
         println!("| {operation} | {requests} | {rounds} |");
-    }
-    for (operation, requests, rounds) in found.iter().filter(|(operation, ..)| operation.starts_with("Leases: claim")) {
-        // After a wrong guess the same requests go one after another.
-        let most = if operation.ends_with("wrong guess") { CLAIM_MOST.0 } else { CLAIM_MOST.1 };
-        assert!(*requests <= CLAIM_MOST.0 && *rounds <= most, "{operation}: {requests} in {rounds}");
     }
     let mut want = table();
     want.sort_unstable();

@@ -6,11 +6,13 @@ use coordproto::answer::Cause;
 use coordproto::key::Resource;
 use coordproto::lease::PROTOCOL;
 use futures_util::future::join;
+use jiff::SignedDuration;
 use parking_lot::Mutex;
 
 use super::*;
 use crate::env::Env;
-use crate::lease::{Config, Renew};
+use crate::lease::{CHECK_LIFETIME, Config, Renew};
+use crate::store::counting::Counting;
 use crate::store::faulty::{Fault, Faulty, Verb};
 use crate::store::memory::Memory;
 
@@ -23,14 +25,15 @@ fn a_record_is_as_long_as_what_is_written_of_it() {
         claim: None,
         ttl_ms: 45_000,
         protocol: PROTOCOL,
-        preferred: None,
+        base: None,
+        under: None,
         meta: None,
         acquired_at: None,
     };
     let full = LeaseRecord {
         epoch: Some(u64::MAX),
         claim: Some("0123456789abcdef".into()),
-        preferred: Some("n1".into()),
+        base: Some(1 << 48),
         meta: Some(serde_json::json!({"said": ["\n", 1.5, null]})),
         acquired_at: Some("2026-01-02T03:04:05.678Z".parse().unwrap()),
         ..bare.clone()
@@ -63,7 +66,7 @@ async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
     *away.lock() = false;
     assert!(leases.get(&ask.resource).await.unwrap().is_some(), "the record is still there");
     let Claim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is the same owner's") };
-    assert_eq!(lease.epoch(), epoch + 1);
+    assert!(lease.epoch() > epoch);
 }
 
 /// Slow followers can keep another write in process for longer than all rounds take.
@@ -105,4 +108,68 @@ async fn claim_while_another_write_is_in_process_waits_until_its_deadline() {
     let late = env.now().since(by);
     assert!(env.now() >= by && late < Duration::from_secs(1), "{late:?} past the deadline");
     assert!(rival.get(&ask.resource).await.unwrap().is_none());
+}
+
+fn lock_for(owner: &str) -> LeaseRequest {
+    LeaseRequest::new(Resource::parse("lock:a").unwrap(), owner, Duration::from_secs(600))
+}
+
+async fn held<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Lease {
+    match leases.claim(terms).await.unwrap() {
+        Claim::Held(lease) => lease,
+        Claim::Refused(refusal) => panic!("{refusal}"),
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn offer_is_replaced_in_one_write_or_after_a_read_under_a_new_base() {
+    let env = Env::seeded(1);
+    let store = Memory::new(env.clone());
+    let counting = Counting::new(store.clone());
+    let leases = Leases::open(env.clone(), &counting, &Config::default()).await.unwrap();
+    let take_over = async |from: &Lease, owner: &str| {
+        let answer = leases.claim_offered(&lock_for(owner), ClaimMode::Own, from.last_version()).await.unwrap();
+        let Claim::Held(lease) = answer.claim else { panic!("it was offered") };
+        assert!(answer.has_replaced && lease.epoch() > from.epoch());
+        lease
+    };
+    let first = held(&leases, &lock_for("n1:1")).await;
+    counting.take();
+    counting.take_records_read("lock");
+    let second = take_over(&first, "n2:1").await;
+    assert_eq!((counting.take().put, counting.take_records_read("lock")), (1, 0));
+
+    store.elect(SignedDuration::ZERO);
+    env.sleep(CHECK_LIFETIME).await;
+    let third = take_over(&second, "n3:1").await;
+    assert_eq!(counting.take_records_read("lock"), 1);
+    assert!(third.last_version().base > second.last_version().base);
+}
+
+/// The bucket loses the offered tenure, and a peer's claim gets its revision.
+#[tokio::test(start_paused = true)]
+async fn offer_from_before_a_loss_replaces_no_live_lease() {
+    for waiter_knows_new_base in [false, true] {
+        let env = Env::seeded(1);
+        let store = Memory::new(env.clone());
+        let open = async || Leases::open(env.clone(), &store, &Config::default()).await.unwrap();
+        let holder = open().await;
+        let early_waiter = open().await;
+        let duties = &holder.inner.duties;
+        let checkpoint = duties.checkpoint();
+        // The opening of the next term writes a barrier too.
+        duties.barrier(duties.deadline()).await.unwrap();
+        let offer = held(&holder, &lock_for("n1:1")).await.last_version();
+        checkpoint.lose_later_writes();
+        env.sleep(CHECK_LIFETIME).await;
+        store.elect(SignedDuration::ZERO);
+        let live = held(&open().await, &lock_for("n2:1")).await;
+        assert_eq!(live.last_version().revision, offer.revision);
+
+        let waiter = if waiter_knows_new_base { open().await } else { early_waiter };
+        let answer = waiter.claim_offered(&lock_for("n3:1"), ClaimMode::Own, offer).await.unwrap();
+        let Claim::Refused(refusal) = answer.claim else { panic!("two holders") };
+        assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(live.epoch()) });
+        assert!(!answer.has_replaced);
+    }
 }

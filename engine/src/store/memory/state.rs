@@ -32,6 +32,13 @@ pub(crate) struct State {
     pub(super) last: watch::Sender<u64>,
 }
 
+/// The records of a bucket at one moment.
+pub(super) struct SavedRecords {
+    records: BTreeMap<Key, Version>,
+    trails: BTreeMap<Key, Trail>,
+    last_seq: u64,
+}
+
 impl State {
     pub(crate) fn new(spec: &BucketSpec) -> State {
         State { age: spec.age, replicas: spec.replicas, ..State::default() }
@@ -48,6 +55,17 @@ impl State {
             self.age = Some(ages.seat_ttl);
             self.ages = Some(ages);
         }
+    }
+
+    pub(super) fn save(&self) -> SavedRecords {
+        SavedRecords { records: self.records.clone(), trails: self.trails.clone(), last_seq: *self.last.borrow() }
+    }
+
+    pub(super) fn go_back_to(&mut self, saved: SavedRecords) {
+        self.by_revision = saved.records.iter().map(|(key, version)| (version.revision, key.clone())).collect();
+        self.records = saved.records;
+        self.trails = saved.trails;
+        self.last.send_replace(saved.last_seq);
     }
 
     pub(crate) fn standing(&self, clock: Timestamp) -> StreamState {

@@ -29,8 +29,10 @@ async fn bound(seats: usize) -> (Pair, Lease, Vec<Lease>) {
             Ok(Acquire::Held(seat)) => seat,
             _ => panic!("it is free"),
         };
-    let seats = join_all((0..seats).map(acquire)).await;
-    pair.env.sleep(SECOND * 3).await;
+    let seats: Vec<Lease> = join_all((0..seats).map(acquire)).await;
+    while !seats.iter().all(|seat| seat.handle().seat_ttl().is_some()) {
+        pair.env.sleep(SECOND / 10).await;
+    }
     (pair, presence, seats)
 }
 
@@ -51,8 +53,8 @@ async fn bound_seats_are_written_three_times_in_their_ttl() {
     pair.env.sleep(TTL * 20).await;
     let writes = count_writes(&pair.links[0], "");
     pair.env.sleep(TTL * 20).await;
-    // The seats, the presence, and the protocol's key. A lease for each seat would take 6,080.
-    assert_eq!(writes(), 300 + 60 + 1);
+    // The seats and the presence. A lease for each seat would take 6,060.
+    assert_eq!(writes(), 300 + 60);
     assert!(seats.iter().all(Lease::is_held));
 }
 

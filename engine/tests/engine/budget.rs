@@ -77,3 +77,15 @@ async fn outage_is_unknown_and_bad_settings_are_refused() {
     assert!(matches!(budget.reserve(1).await, Err(Error::Unknown(_))));
     assert!(matches!(budget.used().await, Err(Error::Unknown(_))));
 }
+
+#[tokio::test(start_paused = true)]
+async fn budgets_with_the_same_accounts_meet_neither_each_other_nor_the_company() {
+    let processes = Processes::new();
+    let node = processes.open("a").await;
+    for (name, tokens) in [("models", 5), ("mails", 7)] {
+        let account = node.budget(name, "UTC").await.unwrap().account("ada");
+        assert_eq!(account.charge(tokens).await.unwrap().unwrap().day.spent, tokens);
+    }
+    let windows = Windows::at(processes.env.wall(), &Zone::parse("zone", "UTC").unwrap()).unwrap();
+    assert_eq!(node.budgets().usage(&windows).await.unwrap(), []);
+}

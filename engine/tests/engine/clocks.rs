@@ -89,8 +89,8 @@ async fn counter_that_a_leader_far_behind_wrote_lasts_after_a_restamp() {
 #[tokio::test(start_paused = true)]
 async fn bar_under_a_leader_whose_clock_is_ahead_keeps_the_last_grant() {
     let Pair { memory, nodes: [holder, operator], .. } = pair().await;
-    let (_lease, name) = (hold(&holder, "lock:a").await, coordproto::key::Resource::parse("lock:a").unwrap());
+    let (lease, name) = (hold(&holder, "lock:a").await, coordproto::key::Resource::parse("lock:a").unwrap());
     memory.elect((TTL / 2).try_into().unwrap());
-    let left = operator.delegated().bar(&name, 1).await.unwrap().unwrap();
+    let left = operator.delegated().bar(&name, lease.token()).await.unwrap().unwrap();
     assert!(left + SECOND > TTL, "{left:?}");
 }

@@ -7,7 +7,7 @@ use engine::env::Env;
 use engine::{Error, connect_to};
 use kit::Authority;
 
-async fn broker() -> Cluster {
+pub(crate) async fn broker() -> Cluster {
     // Longer than the default, because several test suites may share two cores.
     let settings = Settings { ready_within: Duration::from_secs(60), ..Settings::new(1) };
     Cluster::start(settings, Env::system()).await.unwrap()
@@ -39,10 +39,36 @@ async fn leases_only_opens_only_the_buckets_in_use() {
     assert_eq!(streams(&broker).await, 3);
     program.budget("models", "UTC").await.unwrap();
     assert_eq!(streams(&broker).await, 4);
-    program.shards("orders", 0..2).await.unwrap().leave().await;
-    assert_eq!(streams(&broker).await, 7);
+    let mut shards = program.shards("orders", 0..2).await.unwrap();
+    drop(shards.next().await);
+    shards.leave().await;
+    assert_eq!(streams(&broker).await, 4);
 
     let node = connect_to(broker.access().clone()).await.unwrap();
     assert_eq!(node.holder("lock:report").await.unwrap().unwrap().epoch, lease.token());
-    assert_eq!(streams(&broker).await, 28);
+    assert_eq!(streams(&broker).await, 24);
+}
+
+#[tokio::test]
+async fn metrics_count_the_shards_and_the_charges_of_a_program() {
+    let broker = broker().await;
+    let program = connect_to(broker.access().clone()).leases_only().await.unwrap();
+    let budget = program.budget("models", "UTC").await.unwrap();
+    for _ in 0..20 {
+        budget.charge(1).await.unwrap().unwrap();
+    }
+    let mut shards = program.shards("orders", 0..8).await.unwrap();
+    let mut held = Vec::new();
+    while held.len() < 8 {
+        held.push(shards.next().await);
+    }
+    let metrics = program.metrics().prometheus();
+    for line in [
+        r#"crewlet_leases_held{class="seat"} 8"#,
+        r#"crewlet_store_operations_total{family="budgets",answer="yes",cause="none"} 20"#,
+        // The shards, and the presence.
+        r#"crewlet_store_operations_total{family="lease_claim",answer="yes",cause="none"} 9"#,
+    ] {
+        assert!(metrics.lines().any(|found| found == line), "{line} is missing in {metrics}");
+    }
 }

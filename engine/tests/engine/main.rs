@@ -15,6 +15,7 @@ mod elections;
 mod examples;
 mod finished;
 mod jetstream;
+mod lost_store;
 mod metrics;
 mod processes;
 mod renewals;

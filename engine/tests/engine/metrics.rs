@@ -102,7 +102,7 @@ async fn lease_operation_counts_once_with_its_answer() {
     let _ = counts!(node, node.list("worker"), "lease_list yes 1");
     let _ = counts!(node, node.names("seat"), "lease_list yes 1");
     let _ = counts!(node, lease.describe(1.into()), "lease_renew yes 1");
-    counts!(node, env.sleep(Duration::from_millis(2100)), "lease_renew yes 1");
+    counts!(node, env.sleep(TTL / 3 + Duration::from_secs(1)), "lease_renew yes 1");
     let _ = counts!(node, lease.release(), "lease_release yes 1");
     assert_eq!(held_and_lost(&node, "seat"), (0, 0));
     assert_eq!(peer.metrics().operations("lease_claim").unwrap().yes(), 0, "each handle has its own counts");

@@ -6,7 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use coordproto::key::Filter;
+use coordproto::slot::{DUTIES, DUTY_TTL_MAX, EPOCHS, Slot};
 use engine::env::Env;
+use engine::jiff::SignedDuration;
+use engine::store::Bucket;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::memory::Memory;
 use engine::tasks::{self, Task};
@@ -15,7 +19,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
-use crate::elections::{SECOND, TTL};
+use crate::elections::{Node, SECOND, TTL};
 use crate::processes::Processes;
 
 /// What the workers of all processes hold. It fails on two holders, and on a token that does not grow.
@@ -34,6 +38,8 @@ struct Group {
     /// How long a worker takes to finish.
     finishes_in: Duration,
     renews_once: bool,
+    /// The TTL of the processes that join from now on.
+    ttl: Duration,
 }
 
 /// A process whose workers give their shards back when they are asked.
@@ -73,7 +79,7 @@ async fn work(env: Env, ledger: Arc<Mutex<Ledger>>, member: &'static str, shard:
 
 impl Group {
     fn new() -> Group {
-        Group { processes: Processes::new(), ledger: Arc::default(), finishes_in: Duration::ZERO, renews_once: false }
+        Group { processes: Processes::new(), ledger: Arc::default(), finishes_in: Duration::ZERO, renews_once: false, ttl: TTL }
     }
 
     fn env(&self) -> &Env {
@@ -82,7 +88,7 @@ impl Group {
 
     async fn join(&self, member: &'static str, shards: u32) -> Member {
         let link = self.processes.link();
-        let joining = self.processes.open_over(member, &link).await.shards("orders", 0..shards);
+        let joining = self.processes.open_over(member, &link).await.shards("orders", 0..shards).ttl(self.ttl);
         let mut shards = if self.renews_once { joining.renew_once_per_process() } else { joining }.await.unwrap();
         let (names, mut changes) = mpsc::unbounded_channel::<(u64, Range<u32>)>();
         let env = self.env().clone();
@@ -236,7 +242,7 @@ async fn group_at_rest_lists_no_shards_and_can_renew_once_for_each_process() {
             member.link.choose(move |call| {
                 match call.verb {
                     Verb::Put => drop(writes.fetch_add(1, Ordering::Relaxed)),
-                    _ if call.about.starts_with("seat") => drop(listings.fetch_add(1, Ordering::Relaxed)),
+                    _ if call.about.contains("seat") => drop(listings.fetch_add(1, Ordering::Relaxed)),
                     _ => {}
                 }
                 Fault::None
@@ -254,7 +260,7 @@ async fn groups_and_the_fleet_do_not_meet() {
     let mut orders = join_alone(&processes, "a", "orders", 1).await;
     let mut devices = join_alone(&processes, "b", "devices", 1).await;
     let held = [orders.next().await, devices.next().await];
-    assert_eq!(held.each_ref().map(|shard| (shard.name(), shard.token())), [("0", 1); 2]);
+    assert_eq!(held.each_ref().map(|shard| (shard.name(), shard.is_held())), [("0", true); 2]);
     let node = processes.open("n").await;
     assert_eq!([node.list("seat").await.unwrap(), node.list("node").await.unwrap()], [[], []]);
 }
@@ -278,9 +284,10 @@ async fn second_process_with_the_same_name_waits_for_the_first() {
     let mut second = join_alone(&processes, "a", "orders", 2).await;
     assert!(env.within(env.now() + TTL * 2, second.next()).await.is_err());
     assert!(held.iter().all(|shard| !shard.is_recalled()));
+    let last_token = held.iter().map(Shard::token).max().unwrap();
     drop(held);
     first.leave().await;
-    assert!(env.within(env.now() + SECOND * 5, second.next()).await.unwrap().token() > 1);
+    assert!(env.within(env.now() + SECOND * 5, second.next()).await.unwrap().token() > last_token);
 }
 
 #[tokio::test(start_paused = true)]
@@ -290,6 +297,7 @@ async fn invalid_group_names_ttl_and_version_are_refused() {
     assert!(matches!(node.shards("a b", 0..1).await, Err(Error::BadArgument(_))));
     assert!(matches!(node.shards("orders", [""]).await, Err(Error::BadArgument(_))));
     assert!(matches!(node.shards("orders", 0..1).ttl(Duration::ZERO).await, Err(Error::BadArgument(_))));
+    assert!(matches!(node.shards("orders", 0..1).ttl(DUTY_TTL_MAX + SECOND).await, Err(Error::BadArgument(_))));
     let shards = node.shards("orders", 0..1).version(2).await.unwrap();
     shards.set_names(2, 0..1).unwrap();
     for version in [1, 2] {
@@ -307,4 +315,89 @@ async fn worker_that_runs_first_after_a_freeze_sees_its_shard_as_lost() {
     assert!(shard.is_recalled());
     assert_eq!(shard.recalled().now_or_never(), Some(()));
     assert_eq!(shard.lost().now_or_never(), Some(()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn election_does_not_prolong_the_shards_of_a_dead_process() {
+    for renews_once in [false, true] {
+        let group = Group { renews_once, ..Group::new() };
+        let members = [group.join("a", 10).await, group.join("b", 10).await];
+        group.balanced(&["a", "b"], 10, SECOND * 5).await;
+        members[0].link.choose(|_| Fault::DropRequest);
+        group.env().sleep(TTL / 2).await;
+        group.processes.memory.elect(SignedDuration::ZERO);
+        group.balanced(&["b"], 10, TTL / 2 + SECOND * 10).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn deploy_changes_the_ttl_and_the_binding_of_a_group() {
+    let mut group = Group::new();
+    let old = group.join("a", 10).await;
+    group.balanced(&["a"], 10, SECOND * 5).await;
+    (group.ttl, group.renews_once) = (TTL / 6, true);
+    let new = group.join("b", 10).await;
+    group.balanced(&["a", "b"], 10, SECOND * 10).await;
+    new.link.choose(|_| Fault::DropRequest);
+    group.balanced(&["a"], 10, TTL / 6 + SECOND * 6).await;
+    old.leave().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn shards_return_to_their_named_processes_after_all_have_stopped() {
+    let group = Group::new();
+    let holders = || {
+        let ledger = group.ledger.lock();
+        Vec::from_iter(ledger.held.iter().map(|(shard, (member, _))| (shard.clone(), *member)))
+    };
+    let first = group.join("c", 30).await;
+    group.balanced(&["c"], 30, SECOND * 5).await;
+    let members = [first, group.join("b", 30).await, group.join("a", 30).await];
+    group.balanced(&["a", "b", "c"], 30, SECOND * 10).await;
+    let before = holders();
+    members.iter().for_each(|member| member.link.choose(|_| Fault::DropRequest));
+    group.env().sleep(TTL * 2).await;
+    let _again = [group.join("a", 30).await, group.join("b", 30).await, group.join("c", 30).await];
+    group.balanced(&["a", "b", "c"], 30, SECOND * 10).await;
+    assert_eq!(holders(), before);
+}
+
+/// The keys that a slot's bucket has.
+async fn keys_of(node: &Node, slot: &Slot) -> Vec<String> {
+    let (_, bucket) = node.buckets().iter().find(|(opened, _)| *opened == slot).unwrap();
+    bucket.index(&Filter::every(), bucket.deadline()).await.unwrap().names().map(str::to_owned).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn departed_members_leave_the_index_that_each_sweep_reads() {
+    let group = Group::new();
+    let _stays = group.join("a", 4).await;
+    group.balanced(&["a"], 4, SECOND * 5).await;
+    let node = group.processes.open("n").await;
+    let mut most = 0;
+    for number in 0..500 {
+        let job = join_alone(&group.processes, &format!("job{number}"), "orders", 4).await;
+        group.env().sleep(SECOND / 2).await;
+        job.leave().await;
+        most = keys_of(&node, &DUTIES).await.iter().filter(|key| key.contains(".node.")).count().max(most);
+    }
+    assert!(most <= 10, "{most} presences");
+    group.balanced(&["a"], 4, TTL).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn groups_of_short_jobs_leave_nothing_behind() {
+    let processes = Processes::new();
+    let node = processes.open("a").await;
+    for number in 0..20 {
+        let mut shards = node.shards(&format!("job{number}"), 0..2).await.unwrap();
+        let shard = shards.next().await;
+        processes.env.sleep(SECOND * 10).await;
+        drop(shard);
+        shards.leave().await;
+    }
+    assert!(keys_of(&node, &DUTIES).await.len() >= 40);
+    processes.env.sleep(DUTY_TTL_MAX).await;
+    assert_eq!(keys_of(&node, &DUTIES).await, [""; 0]);
+    assert_eq!(keys_of(&node, &EPOCHS).await, ["duties", "leases"]);
 }

@@ -92,12 +92,13 @@ async fn waiters_are_served_in_the_order_of_their_arrival() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn uncontended_waits_take_consecutive_tokens() {
+async fn uncontended_waits_take_rising_tokens() {
     let processes = Processes::new();
     let nodes = [processes.open("a").await, processes.open("b").await];
-    for token in 1..=6 {
-        let lease = nodes[token as usize / 2 % 2].wait_for(LOCK, TTL).await.unwrap();
-        assert_eq!(lease.token(), token);
+    let mut last_token = 0;
+    for turn in 1..=6 {
+        let lease = nodes[turn / 2 % 2].wait_for(LOCK, TTL).await.unwrap();
+        assert!(std::mem::replace(&mut last_token, lease.token()) < lease.token());
         lease.release().await.unwrap();
     }
 }
@@ -106,6 +107,7 @@ async fn uncontended_waits_take_consecutive_tokens() {
 async fn waiter_without_broadcasts_polls_and_gets_the_lease() {
     let processes = Processes::new();
     let first = hold(&processes.open("a").await, LOCK).await;
+    let first_token = first.token();
     let deaf = processes.open_over("b", &Hooked::new(processes.link(), Unheard)).await;
     let release = async {
         processes.env.sleep(SECOND * 10).await;
@@ -113,7 +115,7 @@ async fn waiter_without_broadcasts_polls_and_gets_the_lease() {
         processes.env.now()
     };
     let (lease, released) = tokio::join!(Box::pin(deaf.wait_for(LOCK, TTL)), Box::pin(release));
-    assert!(lease.unwrap().token() > 1);
+    assert!(lease.unwrap().token() > first_token);
     assert!(processes.env.now().since(released) <= WORK);
 }
 
@@ -178,13 +180,14 @@ async fn wait_for_reports_a_bad_argument_and_an_outage_also_behind_others() {
 async fn waiter_for_a_seat_polls_until_its_release() {
     let processes = Processes::new();
     let first = hold(&processes.open("a").await, "seat:ada").await;
+    let first_token = first.token();
     let other = processes.open("b").await;
     let release = async {
         processes.env.sleep(SECOND * 2).await;
         first.release().await.unwrap();
     };
     let (lease, ()) = tokio::join!(Box::pin(other.wait_for("seat:ada", TTL)), Box::pin(release));
-    assert!(lease.unwrap().token() > 1);
+    assert!(lease.unwrap().token() > first_token);
 }
 
 #[tokio::test(start_paused = true)]

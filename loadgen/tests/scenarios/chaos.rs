@@ -66,7 +66,7 @@ fn chaos_with_a_kill_and_an_activation_has_evidence_and_a_recovery_time() {
 fn chaos_with_a_dead_leader_and_a_wrong_clock_keeps_histories_leases_and_charges() {
     let ended = chaos("--faults leader,clock --duration 15s --seed 1").end();
     let report = right(&ended);
-    for name in ["history", "leases", "charges", "calls"] {
+    for name in ["history", "leases", "charges", "calls", "shards", "budget"] {
         assert!(check(&report, name)["evidence"].as_u64().unwrap() > 0, "{name}");
     }
     for part in ["as the leader of ledger and histories", "set a year ahead"] {

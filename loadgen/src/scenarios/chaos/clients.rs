@@ -45,7 +45,9 @@ impl Trial<'_> {
             .every(chaos.args.rate.offset(2 * self.api.seats as u64).max(PAUSE), async || self.read_histories().await);
         let repeats = self.every(PAUSE, async || self.repeat_any_message().await);
         let all = async {
-            tokio::join!(join_all(of_node), Box::pin(histories), Box::pin(repeats), Box::pin(self.keep_busy()))
+            let busy = Box::pin(self.keep_busy());
+            let program = Box::pin(self.run_program());
+            tokio::join!(join_all(of_node), Box::pin(histories), Box::pin(repeats), busy, program)
         };
         tokio::select! {
             _ = Box::pin(all) => {}

@@ -12,6 +12,7 @@ mod cluster;
 mod faults;
 mod leaders;
 mod plant;
+mod program;
 mod receipts;
 mod schedule;
 mod sickness;
@@ -87,7 +88,7 @@ pub(crate) struct ChaosArgs {
     #[arg(long, value_name = "N", conflicts_with = "previous", value_parser = count::<1, 100>)]
     #[serde(skip_serializing_if = "Option::is_none")]
     client_nodes: Option<usize>,
-    /// The crewlet of the last release. The fleet starts on it, and the first fault is a rolling upgrade.
+    /// The crewlet of the last release. The fleet starts on it, and the first fault is the upgrade.
     #[arg(long, value_name = "PATH", value_parser = other_program)]
     #[serde(skip)]
     previous: Option<PathBuf>,
@@ -175,7 +176,7 @@ impl Chaos {
         for check in checks.iter().filter(|check| check.wrong > 0) {
             tracing::error!(check = check.name, detail = check.detail, first = check.cases.first(), "company_wrong");
             match check.name {
-                "holder" | "leases" => found.double_holders += check.wrong,
+                "holder" | "leases" | "shards" => found.double_holders += check.wrong,
                 "tokens" => found.epochs_reused += check.wrong,
                 _ => found.company_wrong += check.wrong,
             }

@@ -1,4 +1,4 @@
-//! What the clients of a run were promised, and the checks of histories, leases and charges.
+//! What the clients of a run were promised, and the checks of histories, leases, shards and charges.
 //!
 //! Tests: `tests/receipts.rs`.
 
@@ -36,6 +36,11 @@ pub(super) struct Charge {
 pub(super) struct Receipts {
     pub(super) tenures: Vec<Tenure>,
     pub(super) charges: Vec<Charge>,
+    /// The program's tenures, each with its shard.
+    pub(super) shards: Vec<(String, Tenure)>,
+    /// How many charges of one token the program began, and the total in each reply.
+    pub(super) program_charges_sent: u64,
+    pub(super) program_totals: Vec<u64>,
     /// For each slow member, whether the others served.
     pub(super) progress: Vec<Result<(), String>>,
     /// How often each activity of the busy load succeeded.
@@ -88,17 +93,41 @@ impl Receipts {
         Check::of("history", judged.len(), cases, detail)
     }
 
-    /// A tenure begins after the one with the next lower token has ended.
+    /// The lease of the HTTP clients had one holder at a time.
     pub(super) fn leases(&self) -> Check {
-        let mut tenures: Vec<&Tenure> = self.tenures.iter().filter(|tenure| tenure.from < tenure.until).collect();
-        tenures.sort_by_key(|tenure| (tenure.token, tenure.from));
-        let wrong = tenures.windows(2).filter(|two| two[0].token == two[1].token || two[1].from < two[0].until);
-        let cases: Vec<String> = wrong
-            .map(|two| format!("the lease had the holders {} and {} at once", two[0].token, two[1].token))
-            .collect();
-        let detail =
-            format!("{} tenures of HTTP clients, {} beside another or with its token", tenures.len(), cases.len());
-        Check::of("leases", tenures.len(), cases, detail)
+        let tenures: Vec<&Tenure> = self.tenures.iter().filter(|tenure| tenure.from < tenure.until).collect();
+        let all = tenures.len();
+        let cases = overlaps("the lease", tenures);
+        let detail = format!("{all} tenures of HTTP clients, {} beside another or with its token", cases.len());
+        Check::of("leases", all, cases, detail)
+    }
+
+    /// So had each shard of the program.
+    pub(super) fn shards(&self) -> Check {
+        let mut by_shard = BTreeMap::<&str, Vec<&Tenure>>::new();
+        for (shard, tenure) in &self.shards {
+            by_shard.entry(shard).or_default().push(tenure);
+        }
+        let cases: Vec<String> =
+            by_shard.into_iter().flat_map(|(shard, tenures)| overlaps(&format!("shard {shard}"), tenures)).collect();
+        let all = self.shards.len();
+        let detail = format!("{all} tenures of a program's shards, {} beside another or with its token", cases.len());
+        Check::of("shards", all, cases, detail)
+    }
+
+    /// The program's budget has every confirmed charge once. After a lost one, two replies name the same total.
+    pub(super) fn program_budget(&self, spent: u64) -> Check {
+        let mut totals = self.program_totals.clone();
+        totals.sort_unstable();
+        let repeated = totals.windows(2).filter(|two| two[0] == two[1]);
+        let mut cases: Vec<String> = repeated.map(|two| format!("two charges made the total {}", two[0])).collect();
+        let least = totals.last().copied().unwrap_or_default();
+        let sent = self.program_charges_sent;
+        if !(least..=sent).contains(&spent) {
+            cases.push(format!("the program has spent {spent}, and {least} to {sent} are right"));
+        }
+        let detail = format!("{} of {sent} charges of a program confirmed, {} wrong totals", totals.len(), cases.len());
+        Check::of("budget", totals.len(), cases, detail)
     }
 
     /// The charges without a result, with their numbers.
@@ -133,4 +162,11 @@ impl Receipts {
         let detail = format!("{all} charges with a repeated id, {open} in doubt, {} wrong answers", cases.len());
         Check::of("charges", all, cases, detail)
     }
+}
+
+/// Describes each tenure that did not begin after the end of the one with the next lower token.
+fn overlaps(lease: &str, mut tenures: Vec<&Tenure>) -> Vec<String> {
+    tenures.sort_by_key(|tenure| (tenure.token, tenure.from));
+    let wrong = tenures.windows(2).filter(|two| two[0].token == two[1].token || two[1].from < two[0].until);
+    wrong.map(|two| format!("{lease} had the holders {} and {} at once", two[0].token, two[1].token)).collect()
 }

@@ -100,11 +100,12 @@ impl Trial<'_> {
         Ok(())
     }
 
-    /// Replaces the program of one node after another. The new program then activates a company.
+    /// Stops all nodes, and starts them with the new program, which then activates a company.
     pub(super) async fn upgrade(&self, places: &[usize]) -> Result<(), Failure> {
+        self.end(places, Signal::INT).await?;
         for place in places {
             self.cluster.install(*place, self.chaos.args.crewlet.as_deref());
-            self.restart(*place).await?;
+            self.cluster.start(*place);
         }
         self.activate().await
     }

@@ -59,6 +59,8 @@ pub(super) enum Failure {
 pub(super) struct Stored {
     pub(super) records: Records,
     pub(super) outcomes: BTreeMap<usize, Outcome>,
+    /// The spend of the program's budget. `None` without the program, or if a month has ended.
+    pub(super) program_spent: Option<u64>,
 }
 
 pub(super) struct Trial<'a> {
@@ -246,9 +248,11 @@ impl<'a> Trial<'a> {
             return Ok(None);
         };
         let records = self.until("the last read", async |_| self.api.records(is_same_month).await).await?;
+        let program_spent = if self.has_program() { Some(Box::pin(self.finish_program()).await?) } else { None };
+        let program_spent = program_spent.filter(|_| is_same_month());
         *self.stopped_at.lock() = Some(run.env.now());
         self.end(&self.cluster.places(), Signal::INT).await?;
-        Ok(Some(Stored { records, outcomes }))
+        Ok(Some(Stored { records, outcomes, program_spent }))
     }
 
     /// Sends a message, unless a restore has stopped the load.

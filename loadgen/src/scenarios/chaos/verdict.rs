@@ -42,6 +42,7 @@ impl Trial<'_> {
         let mut checks = vec![evidence.holder(), evidence.tokens(), evidence.company(), probes(&chaos.timeline.lock())];
         let receipts = self.receipts.lock();
         checks.push(receipts.leases());
+        checks.push(receipts.shards());
         checks.extend(receipts.progress());
         checks.extend(self.progress(failure));
         let causes = self.causes(&logs.alarms);
@@ -50,12 +51,13 @@ impl Trial<'_> {
         checks.push(busy::check(&receipts.activities, healthy_for));
         checks.extend(chaos.args.patrol_rounds.map(|rounds| self.patrols(&logs, rounds)));
         match stored {
-            Some(Stored { mut records, outcomes }) => {
+            Some(Stored { mut records, outcomes, program_spent }) => {
                 records.ended.extend(outcomes.iter().map(|(number, outcome)| (*number, clock.instant(outcome.at))));
                 let done = outcomes.iter().filter(|(_, outcome)| outcome.end == outcome::End::Done);
                 let done = done.map(|(number, _)| (*number, account.deliveries[*number].seat, records.ended[number]));
                 checks.push(receipts.histories(done));
                 checks.push(receipts.charges(records.spent.as_mut()));
+                checks.extend(program_spent.map(|spent| receipts.program_budget(spent)));
                 checks.extend(account.judge(&records));
                 checks.extend(calls.judge(&account, &outcomes));
             }
@@ -124,6 +126,7 @@ impl Trial<'_> {
         let has = |wanted: fn(&Fault) -> bool| faults().any(wanted);
         match check {
             "probes" => has(|fault| fault.length >= MINUTE),
+            "shards" => self.has_program(),
             "busy" => self.chaos.args.healthy,
             "company" => has(|fault| matches!(fault.kind, Kind::Activate | Kind::Upgrade)),
             "tokens" => faults().any(|fault| {

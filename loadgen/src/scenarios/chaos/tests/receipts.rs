@@ -34,6 +34,9 @@ fn lease_check_finds_an_overlap_a_shared_token_and_one_that_went_back() {
         let mut receipts = Receipts::default();
         receipts.tenures = vec![tenure(5, 0), tenure(token, from)];
         assert_eq!(receipts.leases().wrong, wrong, "{token} {from}");
+        let shards = [("a", tenure(5, 0)), ("b", tenure(5, 0)), ("a", tenure(token, from))];
+        receipts.shards = shards.map(|(shard, tenure)| (shard.to_owned(), tenure)).into();
+        assert_eq!(receipts.shards().wrong, wrong, "{token} {from}");
     }
 }
 
@@ -45,5 +48,15 @@ fn charge_check_finds_a_lost_a_double_and_an_unsettled_charge() {
             vec![Charge { is_confirmed: true, ..Charge::default() }, Charge { may_stay_open, ..Charge::default() }];
         let mut spent = BTreeMap::from([None, Some(0)].map(|scope| (scope, counted * CHARGE_TOKENS + 7)));
         assert_eq!((receipts.charges(Some(&mut spent)).wrong, spent[&None]), (wrong, 7), "{counted} {may_stay_open}");
+    }
+}
+
+#[test]
+fn budget_check_finds_a_lost_and_a_double_charge_of_the_program() {
+    for (totals, spent, wrong) in [([1, 3, 2], 4, 0), ([1, 2, 4], 3, 1), ([1, 2, 2], 3, 1), ([1, 2, 3], 5, 1)] {
+        let mut receipts = Receipts::default();
+        receipts.program_charges_sent = 4;
+        receipts.program_totals = totals.into();
+        assert_eq!(receipts.program_budget(spent).wrong, wrong, "{totals:?} {spent}");
     }
 }

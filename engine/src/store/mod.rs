@@ -335,6 +335,14 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// As [`Bucket::index`].
     fn term(&self, by: Instant) -> impl Future<Output = Result<TermState, Unknown>> + Send;
 
+    /// Asks the leader to step down. A bucket without elections does nothing.
+    ///
+    /// # Errors
+    /// Unknown. The leader may have stepped down.
+    fn step_down(&self) -> impl Future<Output = Result<(), Unknown>> + Send {
+        async { Ok(()) }
+    }
+
     /// As [`Bucket::standing`], with the first sequence, the size and the leader, which a reader by sequence needs. `None`,
     /// without a request, if the bucket's settings do not allow [`Bucket::tail`].
     ///

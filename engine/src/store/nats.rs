@@ -599,6 +599,25 @@ impl Bucket for NatsBucket {
         Ok(stream_state(&info))
     }
 
+    async fn step_down(&self) -> Result<(), Unknown> {
+        const OP: &str = "step down";
+        #[derive(serde::Deserialize)]
+        struct Reply {
+            #[serde(default)]
+            success: bool,
+        }
+        if self.replicas == 1 {
+            return Ok(());
+        }
+        let subject = format!("$JS.API.STREAM.LEADER.STEPDOWN.{}", self.stream);
+        let reply = self.jetstream.ask(&subject, Bytes::new(), self.deadline()).await?;
+        match serde_json::from_slice(&reply) {
+            Ok(Reply { success: true }) => Ok(()),
+            Ok(Reply { success: false }) => Err(self.unknown(OP, Cause::Leaderless)),
+            Err(error) => Err(self.unknown(OP, Cause::Garbage(error.to_string().into()))),
+        }
+    }
+
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
         const OP: &str = "info";
         let server = self.jetstream.client().server_info();

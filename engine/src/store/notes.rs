@@ -137,7 +137,7 @@ impl Notes {
     }
 
     /// Records that the store has gone back to an older copy this many times.
-    pub(super) fn set_restarts(&self, restarts: u64) {
+    pub(crate) fn set_restarts(&self, restarts: u64) {
         if self.restarts.swap(restarts, Ordering::AcqRel) != restarts {
             self.newest.store(0, Ordering::Release);
             self.swept_through.store(0, Ordering::Relaxed);

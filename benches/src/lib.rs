@@ -41,7 +41,7 @@ pub fn record() -> LeaseRecord {
         base: Some(1_767_323_045_148_754),
         claim: Some("a3c59ff1b2d4e608".into()),
         ttl_ms: 45_000,
-        protocol: coordproto::lease::PROTOCOL,
+        protocol: coordproto::record::lease::PROTOCOL,
         under: None,
         meta: None,
         acquired_at: "2026-01-02T03:04:05.678Z".parse().ok(),

@@ -177,7 +177,7 @@ impl Fleet {
             let more = fleet.claim_fresh(CLAIMS_AT_ONCE.min(seats - fleet.held.len())).await?;
             fleet.held.extend(more);
         }
-        // A node renews its seats soon after their claims. Until then a listing also reads their counters.
+        // A fleet at rest has renewed records.
         for some in fleet.held.chunks(CLAIMS_AT_ONCE) {
             fleet.renew_all(some).await?;
         }

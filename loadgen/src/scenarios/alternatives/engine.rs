@@ -11,7 +11,7 @@ use engine::lease::{self, Claim, Lease, LeaseRequest, LeaseView, Release, Renew}
 use engine::store::nats::{Nats, NatsBucket};
 use engine::store::{Bucket, BucketSpec, Expect, Listing, Put, ReadConsistency, Store, Write};
 
-use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed, unknown};
+use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed};
 use super::records::Records;
 use crate::harness::target::Unavailable;
 use crate::scenarios::peers_args::SEAT_TTL_FACTOR;
@@ -90,10 +90,13 @@ impl Leases for Engine {
         claims.into_iter().map(claimed).collect()
     }
 
+    /// Passes the last release of each seat on, as the reports and the offer of a placer do.
     async fn offer(&self, node: usize, seats: Vec<String>) {
-        let seats = Vec::from_iter(seats.iter().flat_map(|seat| Resource::parse(&format!("seat:{seat}"))));
-        if let Err(error) = self.0[node].look_ahead(&seats).await {
-            unknown(failed(error));
+        for seat in seats.iter().flat_map(|seat| Resource::parse(&format!("seat:{seat}"))) {
+            let releases = self.0.iter().filter_map(|leases| leases.take_known_release(&seat));
+            if let Some(last) = releases.max_by_key(|release| release.revision) {
+                self.0[node].expect_release(&seat, last);
+            }
         }
     }
 

@@ -1,4 +1,4 @@
-//! The floor for claims: the engine's two writes as raw requests, in buckets of their own.
+//! The floor for claims: the engine's one write as a raw request, in buckets of their own.
 //!
 //! The engine creates those buckets, and its listing checks the claims. Uses [`RawSeats`].
 //! Tests: `loadgen/tests/scenarios/peers.rs`.
@@ -9,10 +9,13 @@ use std::time::Duration;
 
 use ::engine::lease::{self, Config, LeaseView};
 use ::engine::store::nats::Nats;
+use ::engine::store::{Bucket, BucketSpec, Store};
+use coordproto::record::token_base::{self, BaseRecord};
+use coordproto::slot::{EPOCHS, LEASES};
 use tokio::sync::Mutex;
 
 use super::engine::Engine;
-use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed, unknown};
+use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed};
 use crate::harness::baseline::seats::{RawSeat, RawSeats};
 use crate::harness::run::Run;
 use crate::harness::target::{Target, Unavailable};
@@ -43,13 +46,22 @@ impl Raw {
         let config = Config { prefix, lease_ttl, replicas: run.replicas, ..Config::default() };
         let leases = lease::Leases::open(run.env.clone(), store, &config).await?;
         let ttl = leases.lease_ttl();
+        let epochs = store.open(&BucketSpec::of(&EPOCHS, &config.prefix, ttl, run.replicas)).await?;
+        let base = read_base(&epochs).await.map_err(Unavailable::Client)?;
         let mut connections = Vec::new();
         for node in 0..nodes {
-            connections.push(Mutex::new(RawSeats::connect(&run.env, &target.access, &config.prefix, node, ttl).await?));
+            connections.push(Mutex::new(RawSeats::connect(&run.env, &target.access, &config.prefix, node, ttl, base).await?));
         }
         let reader = Engine::open(vec![leases], false).await.map_err(Unavailable::Client)?;
         Ok(Raw(Arc::new(Shared { nodes: connections, released: Default::default(), reader })))
     }
+}
+
+/// The base of the seats' tokens, which the engine has just opened.
+async fn read_base(epochs: &impl Bucket) -> Result<u64, Failed> {
+    let stored = epochs.get(&token_base::key(&LEASES)).await.map_err(failed)?;
+    let value = stored.and_then(|version| version.value).ok_or("the engine has stored no base")?;
+    Ok(BaseRecord::decode(&value).map_err(failed)?.base)
 }
 
 impl Leases for Raw {
@@ -73,12 +85,6 @@ impl Leases for Raw {
             claimed.clone().map(|()| Some((seat, token)))
         };
         seats.into_iter().map(answer).collect()
-    }
-
-    async fn offer(&self, node: usize, seats: Vec<String>) {
-        if let Err(error) = self.0.nodes[node].lock().await.read(&seats).await {
-            unknown(failed(error));
-        }
     }
 
     async fn renew(&self, node: usize, seats: &mut [RawSeat], _cheapest: bool) -> Vec<Answer> {

@@ -31,7 +31,6 @@ const RETRY: Duration = Duration::from_secs(1);
 pub(super) struct Node<S: Store> {
     ctx: Context,
     leases: Leases<S>,
-    id: String,
     owner: String,
     presence: Resource,
     /// The seats that it must hold.
@@ -47,7 +46,7 @@ impl<S: Store> Node<S> {
     pub(super) fn new(
         ctx: Context,
         leases: Leases<S>,
-        id: String,
+        id: &str,
         seats: Vec<Resource>,
         first_beat: Instant,
     ) -> Node<S> {
@@ -56,7 +55,7 @@ impl<S: Store> Node<S> {
         let held = Mutex::default();
         let lost = Notify::new();
         let listing = Semaphore::new(1);
-        Node { ctx, leases, id, owner, presence, seats, held, lost, first_beat, listing }
+        Node { ctx, leases, owner, presence, seats, held, lost, first_beat, listing }
     }
 
     /// Holds its leases until the run is over. Drops `up` when it first holds all of them.

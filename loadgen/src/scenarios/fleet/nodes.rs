@@ -115,7 +115,7 @@ impl Context {
             let node = Node::new(
                 self.clone(),
                 leases.clone(),
-                id,
+                &id,
                 self.seats(Some(number)).collect(),
                 self.first_beat(began, number),
             );

@@ -173,7 +173,7 @@ async fn a_steady_fleet_makes_no_new_seats() {
     let (claims, warmup) = counts(&fleet, "claim");
     assert_eq!((claims, warmup), (answered(2 * 585, 6 * 585), answered(2 * 15, 6 * 15)));
     let written = written.lock();
-    assert!(written.len() <= 2 * 2, "two seats and their counters: {written:?}");
+    assert!(written.len() <= 2, "two seats: {written:?}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -181,7 +181,7 @@ async fn a_bring_up_is_interrupted_at_once_and_given_up_in_the_end() {
     let env = Env::seeded(42);
     let start = env.now();
     let claims_lost = |call: &Call<'_>| match call.verb {
-        Verb::Put if call.bucket.ends_with("leases") => Fault::DropRequest,
+        Verb::Put if call.bucket.ends_with("leases") && call.about.contains('.') => Fault::DropRequest,
         _ => Fault::None,
     };
     let store = || Faulty::new(Memory::new(env.clone()), env.clone(), claims_lost);
@@ -362,7 +362,7 @@ async fn after_an_outage_longer_than_the_ttl_all_is_held_again_and_heartbeats_st
 
 #[tokio::test(start_paused = true)]
 async fn every_lie_fails_the_run_under_its_own_name() {
-    for lie in [Lie::Free, Lie::FreeAndUncounted, Lie::Absent, Lie::HiddenNode, Lie::HiddenSeat, Lie::Forgotten] {
+    for lie in [Lie::Free, Lie::FreeAtOneRevision, Lie::Absent, Lie::HiddenNode, Lie::HiddenSeat, Lie::Forgotten] {
         let (fleet, ran) = whole(|below, _| Hooked::new(below, Lying { lie, writes: 0.into() })).await;
         let found = *fleet.run.found.lock();
         assert!(ran == WHOLE, "{lie:?}: {ran:?}");
@@ -370,8 +370,7 @@ async fn every_lie_fails_the_run_under_its_own_name() {
         match lie {
             // Each of the 95 claims is granted, 4 or 5 for each of 19 seats.
             Lie::Free => assert!(found.double_holders == 76 && found.epochs_reused == 0, "{found:?}"),
-            // A process that remembers an epoch gives out no lower one.
-            Lie::FreeAndUncounted => assert!(found.double_holders == 76 && found.epochs_reused > 0, "{found:?}"),
+            Lie::FreeAtOneRevision => assert!(found.double_holders == 76 && found.epochs_reused > 0, "{found:?}"),
             Lie::Absent => {
                 let winners_told_not_held = found.winners_told_not_held;
                 assert!(winners_told_not_held > 0);
@@ -396,8 +395,8 @@ async fn every_lie_fails_the_run_under_its_own_name() {
 enum Lie {
     /// Contested seats read as free, and a write over one is stored whatever it expects.
     Free,
-    /// That, and their counters read as absent too.
-    FreeAndUncounted,
+    /// That, and every such write reports the same revision.
+    FreeAtOneRevision,
     /// A contested seat that is held reads as free.
     Absent,
     /// A listing lacks a node.
@@ -418,8 +417,7 @@ impl Lying {
         let contested = key.as_str().contains("contest");
         let leases = bucket.ends_with("leases");
         match self.lie {
-            Lie::Free | Lie::Absent => contested && leases,
-            Lie::FreeAndUncounted => contested,
+            Lie::Free | Lie::FreeAtOneRevision | Lie::Absent => contested && leases,
             Lie::HiddenNode => leases && key.as_str().ends_with("n001"),
             Lie::HiddenSeat => leases && key.as_str().ends_with("s00007"),
             Lie::Forgotten => leases && key.as_str().ends_with("s00011"),
@@ -429,7 +427,7 @@ impl Lying {
 
 impl Hooks for Lying {
     fn last(&self, bucket: &str, key: &Key, last: Option<Last>) -> Option<Last> {
-        let hides = matches!(self.lie, Lie::Free | Lie::FreeAndUncounted | Lie::Absent);
+        let hides = matches!(self.lie, Lie::Free | Lie::FreeAtOneRevision | Lie::Absent);
         last.filter(|_| !(hides && self.lies_about(bucket, key)))
     }
 
@@ -443,14 +441,15 @@ impl Hooks for Lying {
     ) -> Result<Sent, Error> {
         let lies = self.lies_about(below.name(), key);
         let condition = match self.lie {
-            Lie::Free | Lie::FreeAndUncounted if lies => None,
+            Lie::Free | Lie::FreeAtOneRevision if lies => None,
             _ => condition,
         };
         // The claim's write of the record comes first.
         if self.lie == Lie::Forgotten && lies && self.writes.fetch_add(1, Ordering::Relaxed) == 1 {
             below.purge(key, u64::MAX).await?;
         }
-        below.send(key, write, condition, by).await
+        let sent = below.send(key, write, condition, by).await?;
+        Ok(if self.lie == Lie::FreeAtOneRevision && lies { Sent::Stored(1) } else { sent })
     }
 
     fn index(&self, bucket: &str, index: Index) -> Index {

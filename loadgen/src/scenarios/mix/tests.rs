@@ -154,7 +154,7 @@ async fn an_interrupted_run_ends_in_order_and_finds_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_bring_up_that_gets_nowhere_is_given_up() {
     let silent = |call: &Call<'_>| match call.verb {
-        Verb::Put if call.bucket.ends_with("leases") => Fault::DropRequest,
+        Verb::Put if call.bucket.ends_with("leases") && call.about.contains('.') => Fault::DropRequest,
         _ => Fault::None,
     };
     let (mix, ran) = whole(|memory, env| Faulty::new(memory, env, silent)).await;

@@ -245,7 +245,7 @@ impl Scenario for Sharing {
     }
 
     fn buckets() -> Vec<&'static str> {
-        vec!["s_leases", "s_duties", "s_epochs", "s-group-load_leases", "s-group-load_duties", "s-group-load_epochs"]
+        vec!["s_leases", "s_duties", "s_epochs"]
     }
 
     fn results(&self) -> Vec<(&'static str, Value)> {

@@ -197,7 +197,7 @@ async fn slow_answers_within_their_level_count_as_answered() {
 
 #[tokio::test(start_paused = true)]
 async fn resize_when_too_slow_records_measurements() {
-    let delayed = |call: &Call<'_>| if call.about.starts_with("seat.s") { Fault::Delay(S) } else { Fault::None };
+    let delayed = |call: &Call<'_>| if call.about.starts_with("seat.s") { Fault::Delay(S * 2) } else { Fault::None };
     let (size, answer) = run("--seats 400 --load heartbeats", |memory, env| Faulty::new(memory, env, delayed)).await;
     let step = &size.sizing().steps[0];
     assert_eq!((answer, &step.why[..]), (Answer::DoesNotFit, &["not all seats came up within 45s".to_owned()][..]));

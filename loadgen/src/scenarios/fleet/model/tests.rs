@@ -26,7 +26,10 @@ impl World {
 
     async fn store(&self) -> Leases<Memory> {
         let config = Config { prefix: "t".into(), lease_ttl: TTL, ..Config::default() };
-        Leases::open(self.env.clone(), &Memory::new(self.env.clone()), &config).await.unwrap()
+        let memory = Memory::new(self.env.clone());
+        // With a clock before 1978, every new store has the same base.
+        memory.set_clock(self.env.wall().duration_until(jiff::Timestamp::UNIX_EPOCH));
+        Leases::open(self.env.clone(), &memory, &config).await.unwrap()
     }
 
     async fn claim(&self, store: &Leases<Memory>, name: &str, owner: &str) -> Lease {
@@ -37,15 +40,14 @@ impl World {
         }
     }
 
-    /// A lease of `seat:a` at this epoch, from a separate store.
-    async fn lease(&self, owner: &str, epoch: u64) -> (Leases<Memory>, Lease) {
+    /// A lease of `seat:a` from a separate store. The tokens of all stores rise alike with `tenure`.
+    async fn lease(&self, owner: &str, tenure: u64) -> (Leases<Memory>, Lease) {
         let store = self.store().await;
-        for _ in 1..epoch {
+        for _ in 1..tenure {
             let before = self.claim(&store, "seat:a", "before").await;
             assert_eq!(store.release(&before).await.unwrap(), Release::Released);
         }
         let lease = self.claim(&store, "seat:a", owner).await;
-        assert_eq!(lease.epoch(), epoch);
         (store, lease)
     }
 
@@ -159,7 +161,7 @@ async fn a_grant_after_the_former_holders_bound_is_right() {
     world.granted(&first);
     world.pass(TTL).await;
     let second = world.claim(&store, "seat:a", "second").await;
-    assert_eq!((first.epoch(), second.epoch()), (1, 2));
+    assert!(first.epoch() < second.epoch());
     world.granted(&second);
     world.found(Anomalies::default());
 }
@@ -206,7 +208,7 @@ async fn a_claim_of_what_is_held_by_the_claimer_is_right() {
     world.granted(&lease);
     world.pass(S).await;
     let again = world.claim(&store, "seat:a", "owner").await;
-    assert_eq!((lease.epoch(), again.epoch()), (1, 1));
+    assert_eq!(again.epoch(), lease.epoch());
     world.granted(&again);
     assert_eq!(world.model.good_until("seat:a"), Some(again.good_until()));
     // Renewals were applied without an answer: the known bound passed, but the record exists.
@@ -215,7 +217,7 @@ async fn a_claim_of_what_is_held_by_the_claimer_is_right() {
     renewed(&store, &mut unheard).await;
     world.pass(S * 2).await;
     let third = world.claim(&store, "seat:a", "owner").await;
-    assert_eq!(third.epoch(), 1);
+    assert_eq!(third.epoch(), lease.epoch());
     world.granted(&third);
     world.found(Anomalies::default());
 }

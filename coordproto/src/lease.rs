@@ -19,9 +19,6 @@ use crate::record::check_depth;
 use crate::record::lease::{LeaseRecord, Under};
 use crate::slot::DUTY_TTL_MAX;
 
-/// The lease protocol that this build speaks.
-pub const PROTOCOL: u32 = 5;
-
 /// The shortest TTL that outlasts an election. A third of it passes before a renewal is due, and an election takes up
 /// to 9 s.
 pub const SOUND_TTL_MIN: Duration = Duration::from_secs(20);
@@ -238,7 +235,7 @@ mod tests {
             epoch,
             claim: None,
             ttl_ms: 45_000,
-            protocol: PROTOCOL,
+            protocol: crate::record::lease::PROTOCOL,
             base: None,
             under: None,
             meta: Some(Value::Bool(true)),

@@ -1,6 +1,6 @@
 //! A check of the store that concurrent callers share.
 //!
-//! Uses nothing. Tests: `tests/src/cases/version_gate.rs` and `lease_bound.rs`.
+//! Uses nothing. Tests: `tests/src/cases/lease_bound.rs`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

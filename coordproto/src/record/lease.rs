@@ -8,6 +8,9 @@ use serde_json::Value;
 use crate::answer::Cause;
 use crate::listing::Version;
 
+/// The lease protocol that this build speaks.
+pub const PROTOCOL: u32 = 5;
+
 /// A record of the `leases` or the `duties` bucket.
 ///
 /// A claim writes `base`, and its fencing token is that base plus the record's revision. Every later write stores the token

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::lease::PROTOCOL;
 use crate::answer::Cause;
 use crate::key::Key;
-use crate::lease::PROTOCOL;
 use crate::listing::StreamState;
 use crate::slot::{DUTIES, LEASES, Slot};
 

@@ -14,9 +14,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Error, Landing};
-use coordproto::lease::{KnownVersion, LeaseRequest, PROTOCOL};
+use coordproto::lease::{KnownVersion, LeaseRequest};
 use coordproto::listing::Version;
-use coordproto::record::lease::LeaseRecord;
+use coordproto::record::lease::{LeaseRecord, PROTOCOL};
 use jiff::Timestamp;
 
 use self::admission::Admission;
@@ -158,8 +158,9 @@ pub(super) struct ClaimAttempt<'a, B: Bucket> {
     has_replaced_offer: bool,
     /// The base from before this claim last learnt a revision.
     learnt_under: u64,
-    /// Whether this round found a live record of the same owner. Either this claim or another of that owner then makes
-    /// progress, so the round counts against [`ROUNDS`] only after the deadline.
+    /// Whether this round met another claim's write: a rival's, or a live record of the same owner. Some claim then makes
+    /// progress, so the round counts against [`ROUNDS`] only after the deadline. A busy lock can be free at many reads in a
+    /// row, and taken again before each write.
     expects_progress: bool,
     /// `InFlight` once a write was stored that granted no lease.
     landing: Landing,
@@ -186,7 +187,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         })
     }
 
-    /// Runs rounds until one has a definite answer, or [`ROUNDS`] of them have ended in a conflict.
+    /// Runs rounds until one has a definite answer, or [`ROUNDS`] of them have made no progress.
     async fn run(&mut self) -> Result<Claim, Error> {
         let inner = self.inner;
         let resource = &self.terms.resource;
@@ -280,6 +281,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
             Put::Stored(revision) => revision,
             Put::Conflict(found) => {
                 self.rollback.note_conflict();
+                self.expects_progress |= found.is_some();
                 return Ok(RoundOutcome::Retry(RoundStart::Found(found)));
             }
         };

@@ -34,12 +34,8 @@ const COLLAPSES: [&str; 4] = ["unwrap_or(false)", "unwrap_or(true)", ".is_ok()",
 
 /// Allowed uses: the file, the line, and why no answer is lost.
 const ALLOWED: [(&str, &str, &str); 6] = [
-    (
-        "engine/src/lease/version_gate.rs",
-        ".parse().ok()",
-        "a number read from a key: a name that is none names no protocol",
-    ),
-    ("engine/src/lease/mod.rs", "Resource::from_key(&key).ok()", "a key that names no resource is nobody's lease"),
+    ("engine/src/lease/group.rs", "Resource::from_key(key).ok()", "a key that names no resource is nobody's lease"),
+    ("engine/src/lease/group.rs", "resource_at(key).ok()", "the same"),
     ("engine/src/store/nats.rs", "Key::parse(", "a key that does not decode is nobody's record"),
     ("coordproto/src/listing.rs", "Key::parse(", "the same"),
     ("engine/src/slots/cooldowns.rs", "CooldownRecord::decode(", "a row that cannot be read benches nobody, by rule"),

@@ -71,7 +71,7 @@ impl Held<'_> {
                 (charged_wait.filter(|_| is_charged).map_or(Next::Retry, Next::After), Reason::Failure, error)
             }
             Stop::Refused(_) | Stop::Overtaken => return (Next::Read, None),
-            // The seat's end follows, unless the fleet's fencing counters went back.
+            // The seat's end follows, unless the fleet's fencing tokens went back.
             Stop::Fenced if self.seat.is_fenced() => return (Next::Retry, None),
             Stop::Fenced => {
                 (Next::Retry, Reason::Seat, "a holder with a higher fencing token wrote the seat's records".to_owned())

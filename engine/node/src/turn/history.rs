@@ -32,7 +32,7 @@ pub(super) async fn read(
     Ok(row.unwrap_or_else(|| empty(seat, conversation)))
 }
 
-/// Reads the history, unless a later holder wrote it. If the lease still has this token, the fencing counters went back instead.
+/// Reads the history, unless a later holder wrote it. If the lease still has this token, the fencing tokens went back instead.
 async fn read_as_holder(
     plane: &Plane,
     seat: &Seat,

@@ -3,8 +3,8 @@
 //! Uses [`coordproto::lease::step`]. Tests: `tests/src/cases/lease_claim.rs` and `lease_bound.rs`.
 
 use coordproto::answer::{Cause, Error, Landing, Unknown};
-use coordproto::lease::{PROTOCOL, Step, step};
-use coordproto::record::lease::{LeaseRecord, TenureValue};
+use coordproto::lease::{Step, step};
+use coordproto::record::lease::{LeaseRecord, PROTOCOL, TenureValue};
 
 use super::{Claim, ClaimAttempt, ClaimMode, Refusal, RoundOutcome, RoundStart};
 use crate::lease::expected::Expected;

@@ -52,16 +52,20 @@ pub(crate) struct Fleet<P = ()> {
 }
 
 pub(crate) fn fleet(seed: u64) -> Fleet {
-    fleet_on(seed, Memory::new)
+    fleet_on(Env::seeded(seed), Memory::new)
+}
+
+/// A fleet whose wall clock is paused too. A check of the tokens' base ends by that clock, so a slow test would add requests.
+pub(crate) fn fleet_on_paused_clocks(seed: u64) -> Fleet {
+    fleet_on(Env::simulated(seed, Env::seeded(seed).wall()), Memory::new)
 }
 
 /// A fleet whose store has ticks, counted from now.
 pub(crate) fn fleet_with_bursts(seed: u64) -> Fleet {
-    fleet_on(seed, |env| Memory::new(env).with_bursts())
+    fleet_on(Env::seeded(seed), |env| Memory::new(env).with_bursts())
 }
 
-fn fleet_on(seed: u64, memory: fn(Env) -> Memory) -> Fleet {
-    let env = Env::seeded(seed);
+fn fleet_on(env: Env, memory: fn(Env) -> Memory) -> Fleet {
     let memory = memory(env.clone());
     let (counts, store) = link(&env, &memory);
     Fleet { part: (), env, memory, store, counts, runtime: Runtime::default(), dir: tempfile::tempdir().unwrap() }

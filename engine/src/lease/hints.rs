@@ -2,7 +2,7 @@
 //!
 //! The fleet's hints lie in `epochs`, and outlast any stop. A group's lie below its prefix, and expire with it.
 //!
-//! Uses [`coordproto::record::hints`]. Tests: `engine/node/src/seats/tests/placers.rs`, `engine/tests/engine/shards.rs`.
+//! Uses [`coordproto::record::hints`]. Tests: `engine/node/src/seats/tests/hints.rs`, `engine/tests/engine/shards.rs`.
 
 use std::collections::HashMap;
 

@@ -8,13 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::api::ages::Ages;
+use coordproto::api::verdict::StreamWatermark;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, Version};
 use coordproto::record::token_base::{Term, TermState};
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::Timestamp;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 
 use super::group::Replica;
 use super::link::Reply;
@@ -72,6 +73,39 @@ impl SimBucket {
         self.link.marks.lock().entry(self.group).or_default().raise(revision);
     }
 
+    fn mark(&self) -> StreamWatermark {
+        *self.link.marks.lock().entry(self.group).or_default()
+    }
+
+    /// Notes that a write got the sequence `stored`, although the bucket had reached `known` before.
+    fn went_back(&self, known: u64, stored: u64) {
+        if self.mark().seq() < known {
+            // Another write has noted it.
+            return;
+        }
+        self.link.marks.lock().remove(&self.group);
+        let mut rollbacks = self.link.rollbacks.lock();
+        rollbacks.count += 1;
+        let lost = rollbacks.lost.entry(self.group).or_insert(stored..known);
+        *lost = lost.start.min(stored)..lost.end.max(known + 1);
+        self.link.brokers.net().reach("loss_noticed");
+    }
+
+    /// Writes a barrier after each `stale` reply, and completes when a write has shown that the bucket went back.
+    ///
+    /// It leaves that out in a bucket that has lost nothing, where a later reply is current.
+    async fn until_gone_back(&self, stale: &Notify, by: Instant) -> Cause {
+        let known = self.mark().seq();
+        let rollbacks = self.link.rollbacks.lock().count;
+        while self.link.rollbacks.lock().count == rollbacks {
+            stale.notified().await;
+            if self.link.brokers.net().groups[self.group].returns_at.is_some() {
+                let _stored_or_not = self.send(&Key::barrier(), Write::Value(Bytes::new()), None, by).await;
+            }
+        }
+        Cause::Stale { answered: self.mark().seq(), known }
+    }
+
     fn saw_all(&self, entries: &[(Key, Version)]) {
         self.saw(entries.iter().map(|(_, version)| version.revision).max().unwrap_or(0));
     }
@@ -85,6 +119,9 @@ impl SimBucket {
     ) -> BoxFuture<'_, Result<Found<T>, Unknown>> {
         let (group, about) = (self.group, format!("{} {about}", self.name));
         let serve = move |net: &mut Net, own, reply: &Reply<Found<T>>| {
+            if net.is_away(group) {
+                return;
+            }
             let asked = match from {
                 By::Leader => net.leaders(group, own),
                 By::AnyReplica => (0..net.health.len()).filter(|member| net.health[*member] != Health::Dead).collect(),
@@ -100,7 +137,15 @@ impl SimBucket {
         };
         Box::pin(async move {
             let what = format!("{op} {about}");
-            self.link.repeat(&what, by, serve, admit).await.map_err(|cause| Unknown::settled(op, about, cause))
+            let stale = Arc::new(Notify::new());
+            let on_stale = stale.clone();
+            let admit = move |found: &Found<T>| admit(found).inspect_err(|_| on_stale.notify_one());
+            let found = tokio::select! {
+                biased;
+                found = self.link.repeat(&what, by, serve, admit) => found,
+                cause = self.until_gone_back(&stale, by) => Err(cause),
+            };
+            found.map_err(|cause| Unknown::settled(op, about, cause))
         })
     }
 
@@ -111,7 +156,7 @@ impl SimBucket {
         by: Instant,
         look: impl Fn(&Replica, Timestamp) -> T + Send + Sync + 'static,
     ) -> Result<T, Unknown> {
-        let (mark, asked) = (*self.link.marks.lock().entry(self.group).or_default(), self.env().now());
+        let (mark, asked) = (self.mark(), self.env().now());
         let admit = move |(.., stream): &Found<T>| { mark }.admit(Timestamp::UNIX_EPOCH, stream.last_seq);
         let (found, member, stream) = self.look(("info", about), (By::Leader, by), look, admit).await?;
         self.saw(stream.last_seq);
@@ -196,7 +241,12 @@ impl Bucket for SimBucket {
         &self.link.env
     }
 
+    fn may_be_lost(&self, revision: u64) -> bool {
+        self.link.rollbacks.lock().lost.get(&self.group).is_some_and(|lost| lost.contains(&revision))
+    }
+
     fn notes(&self) -> &Notes {
+        self.notes.set_restarts(self.link.rollbacks.lock().count);
         &self.notes
     }
 
@@ -216,8 +266,12 @@ impl Bucket for SimBucket {
 
     async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
         check_value(self, key, &write)?;
+        let known = self.mark().seq();
         let sent = self.change(Change::Put(key.clone(), write), condition, by).await?;
         if let Sent::Stored(revision) = sent {
+            if revision <= known {
+                self.went_back(known, revision);
+            }
             self.saw(revision);
         }
         Ok(sent)
@@ -274,16 +328,15 @@ impl Bucket for SimBucket {
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
         let describe = |it: &Replica, clock| {
-            let term = Term { since: it.leads_since.map(|since| since.to_string()), ..Term::default() };
+            let term = Term { created: it.created, since: Some(it.term.to_string()), ..Term::default() };
             TermState { term, stream: it.state.standing(clock) }
         };
         self.info("", by, describe).await
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
-        let resets = self.link.losses();
-        let head =
-            move |it: &Replica, clock| it.state.head(clock, Origin::new(Timestamp::UNIX_EPOCH, it.leads_since, resets));
+        let resets = self.link.losses() + self.link.rollbacks.lock().count;
+        let head = move |it: &Replica, clock| it.state.head(clock, Origin::new(it.created, it.leads_since, resets));
         self.info("", by, head).await.map(Some)
     }
 

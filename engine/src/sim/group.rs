@@ -18,12 +18,17 @@ use crate::store::{BucketSpec, Condition, Refusal, Sent};
 
 pub(super) struct Group {
     pub(super) name: Arc<str>,
-    log: Vec<Entry>,
+    pub(super) log: Vec<Entry>,
     pub(super) replicas: Vec<Replica>,
     /// The winner of the last election.
     leader: usize,
     election_ends: Option<Duration>,
+    elections: u64,
     pub(super) consumers: Vec<Consumer>,
+    /// When it returns from its last loss of writes. `None` if it never lost one.
+    pub(super) returns_at: Option<Duration>,
+    /// How many sequences its next commit skips.
+    pub(super) skips: u64,
 }
 
 #[derive(Default)]
@@ -33,6 +38,9 @@ pub(super) struct Replica {
     pub(super) applied: usize,
     /// Since when it believes that it leads.
     pub(super) leads_since: Option<Timestamp>,
+    /// The number of the last election that it has won. A stopped clock would give two of them the same time.
+    pub(super) term: u64,
+    pub(super) created: Timestamp,
     steps_down: Option<Duration>,
     /// Until then it has lost its peers in this bucket, but not its clients.
     apart_until: Duration,
@@ -40,8 +48,17 @@ pub(super) struct Replica {
     proposed: VecDeque<Proposal>,
 }
 
+impl Replica {
+    /// A replica that has applied nothing, and has no peers until `returns_at`.
+    pub(super) fn restarted(state: State, created: Timestamp, returns_at: Duration) -> Replica {
+        Replica { state, created, apart_until: returns_at, ..Replica::default() }
+    }
+}
+
 #[derive(Clone)]
-struct Entry {
+pub(super) struct Entry {
+    /// The sequences that are left out before it.
+    skips: u64,
     change: Change,
     trail: Trail,
     written: Timestamp,
@@ -74,7 +91,10 @@ impl Net {
                 replicas,
                 leader,
                 election_ends: None,
+                elections: 0,
                 consumers: Vec::new(),
+                returns_at: None,
+                skips: 0,
             });
             self.groups.len() - 1
         })
@@ -90,6 +110,21 @@ impl Net {
         replica.leads_since.take_if(|_| notices);
     }
 
+    /// The bucket's leader steps down, and a drawn member leads at once.
+    pub fn transfer_leader(&mut self, bucket: &str) {
+        let Some(group) = self.group(bucket) else { return };
+        let leader = self.groups[group].leader;
+        if let Some(winner) = self.pick(&self.majority(group)).filter(|_| self.can_commit(group, leader)) {
+            self.groups[group].replicas[leader].leads_since = None;
+            self.elect(group, winner);
+        }
+    }
+
+    /// Lets the next tick end the bucket's election.
+    pub(super) fn hasten_election(&mut self, group: usize) {
+        self.groups[group].election_ends = Some(self.now);
+    }
+
     /// The member that has won a bucket's last election.
     pub fn leader(&self, bucket: &str) -> Option<usize> {
         Some(self.groups[self.group(bucket)?].leader)
@@ -102,8 +137,9 @@ impl Net {
         (0..self.groups.len()).all(is_led) && self.wires.iter().flat_map(|wire| wire.arrives).all(|at| at < soon)
     }
 
-    pub(super) fn clock(&self, member: usize) -> Timestamp {
-        self.dates[member] + self.now
+    /// What a member's clock shows.
+    pub fn clock(&self, member: usize) -> Timestamp {
+        self.dates[member] + self.clocks_stopped_at.unwrap_or(self.now)
     }
 
     /// A replica, after it has expired records by its own clock.
@@ -164,7 +200,7 @@ impl Net {
             };
             match admitted {
                 Ok(trail) => {
-                    let entry = Entry { change: change.clone(), trail, written };
+                    let entry = Entry { skips: 0, change: change.clone(), trail, written };
                     proposed.push_back(Proposal { entry, at, is_shared, reply: Some(reply.clone()) });
                     let way_back = self.round_trip.map_or(Duration::from_millis(1), |both_ways| both_ways / 2);
                     self.at(self.hop() + way_back, move |net| net.commit(group, member));
@@ -190,13 +226,15 @@ impl Net {
             if self.now > at + Duration::from_secs(5) {
                 self.reach("late_commit");
             }
-            if self.trace.is_some() {
-                let bucket = self.groups[group].name.clone();
-                self.commits.push(Commit { bucket, change: entry.change.clone(), proposed: at });
-            }
-            self.groups[group].log.push(entry);
+            let traced = self.trace.is_some().then(|| entry.change.clone());
+            let skips = std::mem::take(&mut self.groups[group].skips);
+            self.groups[group].log.push(Entry { skips, ..entry });
             let through = self.groups[group].log.len();
             let result = self.apply(group, leader, through);
+            if let Some(change) = traced {
+                let bucket = self.groups[group].name.clone();
+                self.commits.push(Commit { bucket, change, revision: result, proposed: at });
+            }
             if let Some(reply) = reply {
                 reply.send(self, leader, format_args!("stored {result}"), Ok(Sent::Stored(result)));
             }
@@ -213,11 +251,15 @@ impl Net {
     }
 
     /// Applies the log up to a length, and returns the result of the last entry.
-    fn apply(&mut self, group: usize, member: usize, through: usize) -> u64 {
+    pub(super) fn apply(&mut self, group: usize, member: usize, through: usize) -> u64 {
         let Group { log, replicas, .. } = &mut self.groups[group];
         let (Replica { state, applied, .. }, mut result) = (&mut replicas[member], 0);
-        while *applied < through {
-            let Entry { change, trail, written } = log[*applied].clone();
+        // The log may have lost its end since the leader sent this length.
+        while *applied < through.min(log.len()) {
+            let Entry { skips, change, trail, written } = log[*applied].clone();
+            if skips > 0 {
+                super::loss::skip(state, skips);
+            }
             match change {
                 Change::Put(key, write) => result = state.write(&key, write, trail, written),
                 Change::Purge(key, through) => result = state.purge(&key, through),
@@ -276,7 +318,10 @@ impl Net {
         self.note(format_args!("m{winner} leads {name}, and commits {} late", kept.len()));
         self.apply(group, winner, self.groups[group].log.len());
         let since = Some(self.clock(winner));
-        let replica = &mut self.groups[group].replicas[winner];
+        let Group { elections, replicas, .. } = &mut self.groups[group];
+        *elections += 1;
+        let replica = &mut replicas[winner];
+        replica.term = *elections;
         (replica.proposed, replica.leads_since, replica.steps_down, replica.was_away) = (kept, since, None, false);
     }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,8 +30,17 @@ pub struct Link {
     pub(super) env: Env,
     bursts: Bursts,
     pub(super) marks: Arc<Mutex<BTreeMap<usize, StreamWatermark>>>,
+    pub(super) rollbacks: Arc<Mutex<Rollbacks>>,
     /// Takes the readings of the members' clocks, once it is set.
     pub clocks: Arc<OnceLock<Clocks>>,
+}
+
+/// What a connection has noticed of lost writes.
+#[derive(Default)]
+pub(super) struct Rollbacks {
+    pub(super) count: u64,
+    /// The revisions that each bucket may have lost.
+    pub(super) lost: BTreeMap<usize, Range<u64>>,
 }
 
 /// Where the replies to a request go.
@@ -80,7 +90,7 @@ impl Link {
         let is_down = net.health[member] == Health::Dead;
         net.wires.push(Wire { name: name.to_owned(), member, roams: own.is_none(), is_down, ..Wire::default() });
         let (bursts, (marks, clocks)) = (Bursts::on_wall_clock(env.clone()), Default::default());
-        Link { brokers: brokers.clone(), wire, env, bursts, marks, clocks }
+        Link { brokers: brokers.clone(), wire, env, bursts, marks, rollbacks: Arc::default(), clocks }
     }
 
     /// Cuts the link for good. What it has sent still arrives.

@@ -5,6 +5,7 @@
 mod bucket;
 mod group;
 mod link;
+mod loss;
 mod net;
 mod scan;
 
@@ -70,6 +71,8 @@ pub struct Commit {
     pub bucket: Arc<str>,
     /// The change.
     pub change: Change,
+    /// The revision of a write, or the count of a purge.
+    pub revision: u64,
     /// When its leader received it, in simulated time.
     pub proposed: Duration,
 }

@@ -35,6 +35,7 @@ pub struct Net {
     pub(super) health: Vec<Health>,
     /// What each member's clock shows at the time zero.
     pub dates: Vec<Timestamp>,
+    pub(super) clocks_stopped_at: Option<Duration>,
     pub(super) groups: Vec<Group>,
     pub(super) wires: Vec<Wire>,
     /// The wire of each process that answers messages, by its bucket and name.
@@ -86,6 +87,7 @@ impl Net {
             sent,
             health,
             dates,
+            clocks_stopped_at: None,
             groups,
             wires,
             served,

@@ -61,7 +61,8 @@ impl Net {
     pub(super) fn end_scans(&mut self, group: usize) {
         for consumer in std::mem::take(&mut self.groups[group].consumers) {
             let (wire, silent) = (&self.wires[consumer.reply.wire], self.now + SILENCE);
-            if !self.reaches(consumer.member, wire.member) || wire.is_down || wire.arrives[1] > silent {
+            let is_cut_off = !self.reaches(consumer.member, wire.member) || wire.is_down || wire.arrives[1] > silent;
+            if is_cut_off || self.is_away(group) {
                 self.at(silent, move |_| drop(consumer.reply.sender.send(None)));
             } else if !consumer.reply.sender.is_closed() {
                 self.groups[group].consumers.push(consumer);
@@ -76,6 +77,9 @@ impl Scan {
         let (group, created) = (bucket.group, std::sync::OnceLock::new());
         let create = move |net: &mut Net, own, opened: &Reply<u64>| {
             let up: Vec<_> = (0..net.health.len()).filter(|member| net.health[*member] == Health::Up).collect();
+            if net.is_away(group) {
+                return;
+            }
             // A majority decides on a consumer.
             let Some(member) = net.pick(&up).filter(|_| up.contains(&own) && up.len() * 2 > net.health.len()) else {
                 return;

@@ -4,6 +4,7 @@ mod bound;
 mod brokers;
 mod bursts;
 mod counted;
+mod hints;
 mod late;
 mod placers;
 mod rest;
@@ -40,6 +41,9 @@ use crate::runtime::{Applied, Runtime};
 use crate::testing::{self, Link, TTL, decision, options};
 
 const SWEEP: Duration = Duration::from_secs(5);
+
+/// The seats of a node are in its hints this long after their last change.
+const HINTS_STORED_WITHIN: Duration = Duration::from_secs(7);
 
 type Fleet = testing::Fleet<Hosts>;
 
@@ -149,7 +153,7 @@ impl Work {
 
 impl Fleet {
     fn new(seats: usize) -> Fleet {
-        Fleet::on(testing::fleet(1), seats)
+        Fleet::on(testing::fleet_on_paused_clocks(1), seats)
     }
 
     fn on(fleet: testing::Fleet, seats: usize) -> Fleet {
@@ -172,7 +176,7 @@ impl Fleet {
 
     /// Starts a node that follows a company of its own.
     async fn start_with(&self, name: &str, runtime: &Runtime) -> Node {
-        let env = Env::seeded(name.bytes().map(u64::from).sum());
+        let env = Env::simulated(name.bytes().map(u64::from).sum(), self.env.wall());
         let (counted, store, fleet) = self.join_apart(&env, name).await;
         let running = start(&env, &fleet, runtime, &self.work);
         Node { counted, store, plane: Plane::Test(fleet), running }
@@ -293,8 +297,6 @@ async fn paused_seat_starts_nothing_until_it_is_resumed() {
     fleet.until("another node holds it", SWEEP, || fleet.shares().get("n2") == Some(&2)).await;
     fleet.until("the other seat works", SWEEP, || fleet.seat("s001").state().is_open()).await;
     assert!(!fleet.seat("s000").state().is_open());
-    let hinted = on!(&n2.plane, store => store.hinted("seat").await).unwrap();
-    assert_eq!(hinted, ["seat:s000", "seat:s001"], "after a restart it claims them first");
     resume(&n2.plane, "s000").await.unwrap();
     fleet.until("it works again", SWEEP, || fleet.seat("s000").state().is_open()).await;
     assert!(matches!(resume(&n2.plane, "s000").await, Err(PauseError::NotPaused)));
@@ -406,6 +408,7 @@ async fn seats_return_to_their_nodes_after_an_outage() {
     fleet.shared(&shares, Duration::from_secs(10)).await;
     let before = fleet.work.nodes();
     for outage in [60, 180] {
+        fleet.env.sleep(HINTS_STORED_WITHIN).await;
         nodes.iter().for_each(|node| node.cut(true));
         fleet.env.sleep(Duration::from_secs(outage)).await;
         assert_eq!(fleet.shares(), BTreeMap::new());

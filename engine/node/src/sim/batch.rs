@@ -90,7 +90,8 @@ impl Run {
         let output =
             command.env("SIM_RUN", format!("{seed} {replicas}")).env("TMPDIR", std::env::temp_dir()).output().unwrap();
         let (trace, errors) = (String::from_utf8(output.stdout).unwrap(), String::from_utf8_lossy(&output.stderr));
-        let has_run = errors.is_empty() && output.status.success() && trace.contains("node_started");
+        let has_started = trace.contains("node_started") || trace.contains("program_started");
+        let has_run = errors.is_empty() && output.status.success() && has_started;
         let wrong = trace.lines().find(|line| line.contains(WRONG)).map(str::to_owned);
         Run { failure: if has_run { wrong } else { Some(format!("{}: {errors} {wrong:?}", output.status)) }, trace }
     }
@@ -130,49 +131,69 @@ impl Total {
 
 #[test]
 fn seeds_keep_every_promise() {
-    const TEST: &str = "sim::batch::seeds_keep_every_promise";
-    serve(drawn::plan, drawn::run);
-    let (env, setting) = (Env::system(), |name| variable(name).map(|text| number(name, &text)));
-    let until =
-        setting("SIM_MINUTES").map(|minutes| env.now() + SECOND * 60 * u32::try_from(minutes).expect("SIM_MINUTES"));
-    let seeds = match variable("SIM_SEED") {
-        Some(text) => {
-            let (first, last) = text.split_once('-').filter(|(first, _)| !first.is_empty()).unwrap_or((&text, &text));
-            number("SIM_SEED", first)..number("SIM_SEED", last).saturating_add(1)
-        }
-        None if until.is_some() => env.random() >> 24..u64::MAX,
-        None => FIXED,
-    };
-    let (replicas, is_twice) = (setting("SIM_REPLICAS"), setting("SIM_TWICE").is_some_and(|twice| twice > 0));
-    assert!(!seeds.is_empty(), "SIM_SEED: give a seed below 2^64 - 1, or a rising range such as 1-200");
-    assert!(matches!(replicas, None | Some(1 | 3)), "SIM_REPLICAS: give 1 or 3");
-    let (left, total) = (Mutex::new(seeds.clone()), Mutex::new(Total::default()));
-    let next = || left.lock().next().filter(|seed| *seed == seeds.start || until.is_none_or(|until| env.now() < until));
-    let work = || {
-        while let Some(seed) = next() {
-            let (replicas, began) = (replicas.unwrap_or(if seed % 5 == 0 { 1 } else { 3 }), env.now());
-            let run = Run::of(TEST, seed, replicas);
-            total.lock().add(&run, env.now().since(began));
-            let again = (is_twice || seed == seeds.start).then(|| Run::of(TEST, seed, replicas));
-            let failure = again.and_then(|again| run.difference(&again)).or_else(|| run.failure.clone());
-            if failure.is_some() || seeds.end == seeds.start + 1 {
-                let (result, kept) = (failure.as_deref().unwrap_or("passed"), run.keep(&seed.to_string()));
-                println!("SIM_SEED={seed} SIM_REPLICAS={replicas}: {result}; {kept}");
+    let test = "sim::batch::seeds_keep_every_promise";
+    Batch { test, trace_prefix: "", rare: &RARE, rare_with_replicas: &RARE_WITH_REPLICAS }.run(drawn::plan, drawn::run);
+}
+
+/// A test that runs one script with many seeds.
+pub(super) struct Batch<'a> {
+    /// The test's full name.
+    pub(super) test: &'a str,
+    /// What stands before the seed in the name of a trace.
+    pub(super) trace_prefix: &'a str,
+    /// The paths that a batch of 40 seeds must reach.
+    pub(super) rare: &'a [&'a str],
+    pub(super) rare_with_replicas: &'a [&'a str],
+}
+
+impl Batch<'_> {
+    pub(super) fn run(&self, plan: fn(&Env, u8) -> Plan, script: impl AsyncFnOnce(&World) + Send + 'static) {
+        serve(plan, script);
+        let (env, setting) = (Env::system(), |name| variable(name).map(|text| number(name, &text)));
+        let until = setting("SIM_MINUTES")
+            .map(|minutes| env.now() + SECOND * 60 * u32::try_from(minutes).expect("SIM_MINUTES"));
+        let seeds = match variable("SIM_SEED") {
+            Some(text) => {
+                let (first, last) =
+                    text.split_once('-').filter(|(first, _)| !first.is_empty()).unwrap_or((&text, &text));
+                number("SIM_SEED", first)..number("SIM_SEED", last).saturating_add(1)
             }
-            total.lock().failures.extend(failure.map(|_| seed.to_string()));
-        }
-    };
-    std::thread::scope(|scope| {
-        (0..std::thread::available_parallelism().unwrap().get()).for_each(|_| drop(scope.spawn(work)))
-    });
-    let Total { runs, simulated, real, reached, failures } = total.into_inner();
-    let (first, speed) = (seeds.start, simulated.div_duration_f64(real));
-    println!(
-        "{runs} seeds from {first}: {} simulated seconds, {speed:.0} times the real time of their runs",
-        simulated.as_secs()
-    );
-    assert!(failures.is_empty(), "these seeds failed: {}", failures.join(" "));
-    let rare = RARE.iter().chain(RARE_WITH_REPLICAS.iter().filter(|_| replicas != Some(1)));
-    let missed: Vec<_> = rare.filter(|path| !reached.contains(**path)).collect();
-    assert!(missed.is_empty() || runs < FIXED.end - FIXED.start, "no seed has reached {missed:?}");
+            None if until.is_some() => env.random() >> 24..u64::MAX,
+            None => FIXED,
+        };
+        let (replicas, is_twice) = (setting("SIM_REPLICAS"), setting("SIM_TWICE").is_some_and(|twice| twice > 0));
+        assert!(!seeds.is_empty(), "SIM_SEED: give a seed below 2^64 - 1, or a rising range such as 1-200");
+        assert!(matches!(replicas, None | Some(1 | 3)), "SIM_REPLICAS: give 1 or 3");
+        let (left, total) = (Mutex::new(seeds.clone()), Mutex::new(Total::default()));
+        let next =
+            || left.lock().next().filter(|seed| *seed == seeds.start || until.is_none_or(|until| env.now() < until));
+        let work = || {
+            while let Some(seed) = next() {
+                let (replicas, began) = (replicas.unwrap_or(if seed % 5 == 0 { 1 } else { 3 }), env.now());
+                let run = Run::of(self.test, seed, replicas);
+                total.lock().add(&run, env.now().since(began));
+                let again = (is_twice || seed == seeds.start).then(|| Run::of(self.test, seed, replicas));
+                let failure = again.and_then(|again| run.difference(&again)).or_else(|| run.failure.clone());
+                if failure.is_some() || seeds.end == seeds.start + 1 {
+                    let (result, kept) =
+                        (failure.as_deref().unwrap_or("passed"), run.keep(&format!("{}{seed}", self.trace_prefix)));
+                    println!("SIM_SEED={seed} SIM_REPLICAS={replicas}: {result}; {kept}");
+                }
+                total.lock().failures.extend(failure.map(|_| seed.to_string()));
+            }
+        };
+        std::thread::scope(|scope| {
+            (0..std::thread::available_parallelism().unwrap().get()).for_each(|_| drop(scope.spawn(work)))
+        });
+        let Total { runs, simulated, real, reached, failures } = total.into_inner();
+        let (first, speed) = (seeds.start, simulated.div_duration_f64(real));
+        println!(
+            "{runs} seeds from {first}: {} simulated seconds, {speed:.0} times the real time of their runs",
+            simulated.as_secs()
+        );
+        assert!(failures.is_empty(), "these seeds failed: {}", failures.join(" "));
+        let rare = self.rare.iter().chain(self.rare_with_replicas.iter().filter(|_| replicas != Some(1)));
+        let missed: Vec<_> = rare.filter(|path| !reached.contains(**path)).collect();
+        assert!(missed.is_empty() || runs < FIXED.end - FIXED.start, "no seed has reached {missed:?}");
+    }
 }

@@ -70,6 +70,8 @@ pub(super) struct OfSeat {
     /// The ids of its senders' messages, in the order of their commits.
     stored: Vec<String>,
     token: u64,
+    /// How many tenures it has had.
+    tenures: u32,
     pub(super) is_paused: bool,
     /// Under a confirmed pause: how many turns may still send their first request.
     pub(super) turns_left: Option<u32>,
@@ -109,14 +111,14 @@ impl Checks {
         self.seen.seats.entry(handle.to_owned()).or_default()
     }
 
-    pub(super) fn committed(&mut self, Commit { bucket, change, proposed }: Commit) {
+    pub(super) fn committed(&mut self, Commit { bucket, change, revision, proposed }: Commit) {
         let Change::Put(key, write) = change else { return };
         let value = if let Write::Value(value) = &write { Some(&value[..]) } else { None };
         let names = if key == Key::barrier() { Vec::new() } else { Vec::from_iter(key.segments()) };
         match (&bucket["crewlet_".len()..], &names[..], value) {
             ("leases", [class, seat], value) if class == "seat" => {
-                let record = value.map(|value| LeaseRecord::decode(value).unwrap());
-                let under = value.and_then(|value| LeaseRecord::under_in(value).unwrap());
+                let record = value.map(|value| LeaseRecord::decode(value, revision).unwrap());
+                let under = record.as_ref().and_then(|record| record.under.as_deref().cloned());
                 if under.is_some() {
                     self.brokers.net().reach("bound_seat");
                 }
@@ -125,7 +127,7 @@ impl Checks {
                     record.and_then(|record| Some((record.owner.clone()?, proposed + record.ttl())));
             }
             ("leases", [class, node], Some(value)) if class == "node" => {
-                let record = LeaseRecord::decode(value).unwrap();
+                let record = LeaseRecord::decode(value, revision).unwrap();
                 self.seen.presences.insert(node.clone(), (record.clone(), proposed + record.ttl()));
             }
             ("positions", [class, seat], value) if class == "seat_pause" => {
@@ -148,7 +150,7 @@ impl Checks {
             }
             ("inbox", [class, seat, id], Some(_)) if class == "dead" => {
                 // No turn fails by itself here, so only the end of two holders explains it.
-                let is_explained = self.seat(seat).token > 2;
+                let is_explained = self.seat(seat).tenures > 2;
                 self.expect(is_explained, format_args!("outcomes: {id} is a dead letter"));
                 self.seen.ended.insert(id.clone());
             }
@@ -195,6 +197,7 @@ impl Checks {
     pub(super) fn claimed(&mut self, seat: &Seat) {
         let (handle, token) = (seat.handle(), seat.token());
         let before = std::mem::replace(&mut self.seat(handle).token, token);
+        self.seat(handle).tenures += 1;
         self.expect(token > before, format_args!("tokens: {handle} got {token} after {before}"));
     }
 

@@ -38,9 +38,8 @@ const AIMS: [&str; 13] = [
     "channels",
 ];
 
-/// In a run with shards, a third of the aims are in the buckets of their group.
-const AIMS_OF_GROUP: [&str; 3] = ["leases seat", "leases node", "epochs"];
-const GROUP_PREFIX: &str = "crewlet-group-jobs";
+/// In a run with shards, a third of the aims are the records of their group.
+const AIMS_OF_GROUP: [&str; 3] = ["duties =group.jobs.seat", "duties =group.jobs.node", "duties =group.jobs"];
 
 /// The further buckets that lose their leaders.
 const OTHERS: [&str; 3] = ["config", "positions", "status"];
@@ -71,6 +70,7 @@ pub(super) fn plan(draws: &Env, replicas: u8) -> Plan {
     let date = ["2027-03-10T12:00:00Z", "2027-03-14T23:57:00Z"][usize::from(draws.below(3) == 0)].parse().unwrap();
     let (ttl, seats) = (SECOND * [15, 20, 30, 45][draws.below(4) as usize], 2 + draws.below(11) as usize);
     Plan {
+        runs_nodes: true,
         replicas,
         is_embedded: replicas > 1 && draws.below(2) == 0,
         is_sealed: draws.below(4) == 0,
@@ -180,7 +180,7 @@ async fn cause(world: &World, fault: Fault) {
     let host = &world.hosts[node];
     let until = world.now() + time;
     let aim = if world.programs.has_group.get() && world.below(3) == 0 {
-        format!("{GROUP_PREFIX}_{}", AIMS_OF_GROUP[world.below(AIMS_OF_GROUP.len())])
+        format!("crewlet_{}", AIMS_OF_GROUP[world.below(AIMS_OF_GROUP.len())])
     } else {
         format!("crewlet_{}", AIMS[world.below(AIMS.len())])
     };

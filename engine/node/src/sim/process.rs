@@ -90,7 +90,12 @@ impl Process {
         let (prefix, replicas, lease_ttl) = ("crewlet".to_owned(), plan.replicas, plan.ttl);
         let options = coordination::Options { node: Some(node), prefix, replicas, lease_ttl };
         let (own, store, router) = (env.clone(), link.clone(), api.router());
+        let runs_nodes = plan.runs_nodes;
         life.begin(async move {
+            if !runs_nodes {
+                Box::pin(super::tokens::live(own, store, options)).await;
+                return Ok(());
+            }
             let join = async |fleet: &FleetJoiner<'_>, _| {
                 let any_store = kit::AnyStore::new(store.clone());
                 let open = async || Coordination::open(own.clone(), &any_store, options.clone()).await;

@@ -51,7 +51,7 @@ fn names(version: u64) -> Range<u64> {
 }
 
 /// Looks at the world, unless the calling process is dead.
-fn with_world<T>(look: impl FnOnce(&World, &Process) -> T) -> Option<T> {
+pub(super) fn with_world<T>(look: impl FnOnce(&World, &Process) -> T) -> Option<T> {
     World::running().map(|(world, process)| look(&world, &process))
 }
 

@@ -15,6 +15,7 @@ const SEATS: usize = 9;
 pub(super) fn plan(_: &Env, replicas: u8) -> Plan {
     let date = "2027-03-10T12:00:00Z".parse().unwrap();
     Plan {
+        runs_nodes: true,
         replicas,
         is_embedded: false,
         is_sealed: false,

@@ -16,6 +16,7 @@ use super::checks::Checks;
 use super::outside::Outside;
 use super::process::{Process, Stepped};
 use super::programs::Programs;
+use super::tokens::Claimers;
 use super::{MS, SECOND};
 use crate::seal::{Key, Keyring};
 
@@ -31,6 +32,8 @@ thread_local! {
 /// What stays the same during a run.
 #[derive(Debug)]
 pub(super) struct Plan {
+    /// Whether each process is a whole node. Otherwise it is a program of `tokens`.
+    pub(super) runs_nodes: bool,
     pub(super) replicas: u8,
     /// Whether each node has a member of its own, which ends with it.
     pub(super) is_embedded: bool,
@@ -68,6 +71,7 @@ pub(super) struct World {
     pub(super) hosts: [Host; NODES],
     pub(super) outside: Outside,
     pub(super) programs: Programs,
+    pub(super) claimers: Claimers,
     pub(super) dir: TempDir,
     checks: RefCell<Checks>,
 }
@@ -92,6 +96,7 @@ impl World {
             hosts,
             outside: Outside::default(),
             programs: Programs::default(),
+            claimers: Claimers::default(),
             dir,
             checks,
         })
@@ -163,7 +168,13 @@ impl World {
                 net.skip_to(now + step);
                 (step, std::mem::take(&mut net.commits))
             };
-            commits.into_iter().for_each(|commit| self.checks().committed(commit));
+            for commit in commits {
+                if self.plan.runs_nodes {
+                    self.checks().committed(commit);
+                } else {
+                    self.claimers.grants.borrow_mut().committed(commit);
+                }
+            }
             if clients.run(&self.draws, step).is_some() {
                 return;
             }

@@ -130,6 +130,7 @@ fn empty(seat: &Seat, conversation: Option<&ConversationKey>) -> Row<History> {
 
 #[cfg(test)]
 mod tests {
+    use coordproto::record::token_base::TOKEN_LIMIT;
     use jiff::Timestamp;
 
     use super::super::tests::Fleet;
@@ -169,15 +170,16 @@ mod tests {
         let plane = fleet.plane("n1").await;
         let seat = |token| Seat::new("ada", token, []);
         let said = Exchange { at: Timestamp::UNIX_EPOCH, asked: "a".into(), replied: "b".into() };
+        let highest = seat(TOKEN_LIMIT - 1);
         assert!(
-            histories.append(&fleet.env, &plane, &seat(4), empty(&seat(4), None), (None, &said, &[])).await.unwrap()
+            histories.append(&fleet.env, &plane, &highest, empty(&highest, None), (None, &said, &[])).await.unwrap()
         );
         let take = async |token| histories.take(&fleet.env, &plane, &seat(token), None).await;
         assert!(matches!(take(1).await, Err(Stop::Fenced)));
         on!(&plane, store => {
-            let _with_token_1 = store.acquire("seat:ada", store.lease_ttl()).await.unwrap();
-            assert!(matches!(take(3).await, Err(Stop::Fenced)));
-            assert_eq!(take(1).await.unwrap().record.exchanges.len(), 1);
+            let lease = store.wait_for("seat:ada", store.lease_ttl()).await.unwrap();
+            assert!(matches!(take(lease.token() + 2).await, Err(Stop::Fenced)));
+            assert_eq!(take(lease.token()).await.unwrap().record.exchanges.len(), 1);
         });
     }
 

@@ -2,7 +2,7 @@
 //!
 //! A hint in each claim would need a second write. So a node writes one record when its seats are at rest.
 //!
-//! Uses [`Leases::store_hints`](crate::lease::Leases::store_hints). Tests: `engine/node/src/seats/tests/placers.rs`.
+//! Uses [`Leases::store_hints`](crate::lease::Leases::store_hints). Tests: `engine/node/src/seats/tests/hints.rs`.
 
 use std::time::Duration;
 

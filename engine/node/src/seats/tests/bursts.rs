@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use engine::Priority;
 use engine::env::Instant;
 use engine::store::faulty::Call;
 use engine::store::follow::WatchEvent;
@@ -38,6 +39,10 @@ pub(super) fn record(
 
 pub(super) fn writes_seat(call: &Call<'_>) -> bool {
     call.verb == Verb::Put && call.bucket.ends_with("_leases") && call.about.starts_with("seat.")
+}
+
+fn is_about_seat_but_no_renewal(call: &Call<'_>) -> bool {
+    call.bucket.ends_with("_leases") && call.about.starts_with("seat.") && Priority::current() != Priority::Renewal
 }
 
 /// The most requests that were sent at one instant.
@@ -109,15 +114,23 @@ async fn added_seats_are_claimed_without_a_listing_and_without_a_race() {
     let begun = || fleet.work.begun.load(Ordering::Relaxed);
     fleet.until("the first seats are held", SWEEP, || begun() == 103).await;
     fleet.env.sleep(SWEEP).await;
-    let asks = |call: &Call<'_>| match call.verb {
-        Verb::Put => call.bucket.ends_with("_epochs") && call.about.starts_with("seat."),
-        _ => call.bucket.ends_with("_leases") && call.about.starts_with("seat."),
-    };
-    let asked: Vec<_> = nodes.iter().map(|node| record(&fleet, node, 10 * MS, asks)).collect();
+    let asked: Vec<_> = nodes.iter().map(|node| record(&fleet, node, 10 * MS, is_about_seat_but_no_renewal)).collect();
     fleet.apply(250);
     fleet.until("all seats are held", SWEEP, || begun() == 250).await;
     let asked: usize = asked.iter().map(|asked| asked.lock().len()).sum();
-    assert_eq!(asked, 250 - 103, "one bump for each seat, and no read");
+    assert_eq!(asked, 250 - 103, "one write for each seat, and no read");
+}
+
+#[tokio::test(start_paused = true)]
+async fn offered_seat_is_claimed_in_one_write_and_without_a_read() {
+    let fleet = Fleet::new(30);
+    let (n1, n2, n3) = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+    fleet.shared(&[("n1", 10), ("n2", 10), ("n3", 10)], SWEEP).await;
+    fleet.env.sleep(TTL).await;
+    let asked = [&n1, &n2].map(|node| record(&fleet, node, Duration::ZERO, is_about_seat_but_no_renewal));
+    n3.stop().await;
+    fleet.shared(&[("n1", 15), ("n2", 15)], SWEEP).await;
+    assert_eq!(asked.map(|asked| asked.lock().len()), [5, 5], "the placer, and a node that has its offer");
 }
 
 #[tokio::test(start_paused = true)]

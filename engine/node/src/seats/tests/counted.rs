@@ -13,7 +13,7 @@ const SEATS_OF_A_NODE: usize = 5;
 struct Counted {
     fleet: Fleet,
     reads: Mutex<Vec<Counting<Memory>>>,
-    /// Writes of leases and fencing counters, without renewals.
+    /// Writes of seats, without renewals.
     writes: Arc<AtomicU64>,
 }
 
@@ -49,7 +49,7 @@ impl Counted {
         let (reads, writes) = (reads as usize, self.writes.swap(0, Ordering::Relaxed) as usize);
         let moved = self.fleet.work.begun.swap(0, Ordering::Relaxed);
         println!("{change}: {moved} of {seats} seats moved, {reads} records read, {writes} written");
-        assert!((1..=moves_max).contains(&moved) && writes >= 2 * moved, "{change}");
+        assert!((1..=moves_max).contains(&moved) && writes >= moved, "{change}");
         assert!(reads + writes < 10 * moved + 3 * seats, "{change}");
     }
 }

@@ -33,10 +33,11 @@ async fn renewal_that_lands_late_is_released_when_the_store_is_back() {
 
     n1.cut(false);
     fleet.shared(&[("n1", 1)], 3 * SWEEP).await;
-    assert_eq!(holder(&observer).await, Some(token + 1));
+    assert!(fleet.seat("s000").token() > token);
+    assert_eq!(holder(&observer).await, Some(fleet.seat("s000").token()));
 }
 
-/// The store stops answering at the first write of a claim, and applies that write after more than a TTL.
+/// The store stops answering at the write of a claim, and applies that write after more than a TTL.
 #[tokio::test(start_paused = true)]
 async fn claim_that_lands_after_a_ttl_is_released_when_the_store_is_back() {
     let fleet = Fleet::new(0);

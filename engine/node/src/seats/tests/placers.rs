@@ -93,23 +93,6 @@ async fn unknown_claim_keeps_the_rest_of_its_offer_and_causes_no_listing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn seats_return_to_their_hinted_nodes_after_all_have_crashed() {
-    let fleet = Fleet::new(30);
-    let n3 = fleet.start("n3").await;
-    fleet.shared(&[("n3", 30)], SWEEP).await;
-    let (n2, n1) = tokio::join!(fleet.start("n2"), fleet.start("n1"));
-    fleet.shared(&THREE, 2 * SWEEP).await;
-    let before = fleet.work.nodes();
-    [n1, n2, n3].into_iter().for_each(|node| node.kill(&fleet));
-    fleet.env.sleep(2 * TTL).await;
-    // Each node has room beyond its hints, and must not fill it with those of another.
-    fleet.apply(45);
-    let _nodes = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
-    fleet.shared(&[("n1", 15), ("n2", 15), ("n3", 15)], SWEEP).await;
-    assert_eq!(fleet.work.nodes().into_iter().take(30).collect::<BTreeMap<_, _>>(), before);
-}
-
-#[tokio::test(start_paused = true)]
 async fn seats_that_get_a_pin_move_to_its_node() {
     let fleet = Fleet::new(30);
     let _nodes = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
@@ -128,7 +111,7 @@ async fn seats_of_a_dead_node_move_while_listings_of_the_nodes_fail() {
     fleet.shared(&THREE, SWEEP).await;
     for node in [&n1, &n2] {
         node.store.choose(|call| {
-            let goes_on = matches!(call.verb, Verb::Index | Verb::Put)
+            let goes_on = matches!(call.verb, Verb::Index | Verb::Put | Verb::StreamState)
                 || call.about.starts_with("seat.")
                 || !call.bucket.ends_with("_leases");
             if goes_on { Fault::None } else { Fault::DropRequest }

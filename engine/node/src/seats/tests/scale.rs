@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use engine::Priority;
+
 use super::bursts::{largest_burst, record, writes_seat};
 use super::*;
 
@@ -25,10 +27,8 @@ async fn hand_over_in_a_large_company_plans_rarely() {
     fleet.env.sleep(SWEEP).await;
     let own = fleet.work.nodes().into_iter().filter(|(_, node)| node == "n1");
     let turns: Vec<_> = own.map(|(seat, _)| fleet.seat(&seat).begin_turn().unwrap()).collect();
-    // Only a claim writes the counter. It takes longer than the next seat needs to end.
-    let claims = record(&fleet, &n2, 8 * MS, |call| {
-        call.verb == Verb::Put && call.bucket.ends_with("_epochs") && call.about.starts_with("seat.")
-    });
+    // A claim takes longer than the next seat needs to end.
+    let claims = record(&fleet, &n2, 8 * MS, |call| writes_seat(call) && Priority::current() == Priority::Claim);
     n1.running.handle.drain();
     for turn in turns {
         fleet.env.sleep(5 * MS).await;
@@ -48,7 +48,7 @@ async fn taking_four_times_the_seats_lists_them_once_and_claims_each_once() {
         let asked = record(&fleet, &n1, Duration::ZERO, |call| call.about.starts_with("seat."));
         fleet.shared(&[("n1", seats)], SWEEP).await;
         let asked = asked.lock().len();
-        assert!((2 * seats..2 * seats + 20).contains(&asked), "{asked} requests for {seats} seats");
+        assert!((seats..seats + 20).contains(&asked), "{asked} requests for {seats} seats");
     }
 }
 

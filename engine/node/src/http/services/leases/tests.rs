@@ -7,11 +7,12 @@ mod operated;
 mod waiting;
 mod watching;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use coordproto::answer::Landing;
 use coordproto::key::Class;
-use coordproto::waiters::{Notice, Tenure};
+use coordproto::waiters::Notice;
 use engine::lease::LeaseView;
 use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
 use engine::{Acquire, Coordination, coordination};
@@ -26,6 +27,8 @@ const SECOND: Duration = Duration::from_secs(1);
 const TRIP: Duration = Duration::from_millis(10);
 /// The longest pause between two claims of the first waiter.
 const CLAIM_AGAIN: Duration = Duration::from_millis(250);
+/// How long a release waits for the first waiter's write.
+const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
 const ANN: &str = "the secret of ann";
 const BOB: &str = "the secret of bob";
 
@@ -42,7 +45,7 @@ impl Fleet {
     }
 
     async fn with(seed: u64, rates: FaultRates) -> Fleet {
-        let mut fleet = testing::fleet(seed);
+        let mut fleet = testing::fleet_on_paused_clocks(seed);
         fleet.store = Faulty::seeded(fleet.counts.clone(), fleet.env.clone(), rates);
         let node = async |node: &str| loop {
             let options = coordination::Options { lease_ttl: TTL, ..testing::options(node) };
@@ -75,6 +78,19 @@ impl Fleet {
 
     async fn listed(&self) -> Vec<u64> {
         self.nodes[1].list("lock").await.unwrap().iter().map(|view| view.epoch).collect()
+    }
+
+    /// Collects the requests about the lease's record from now on.
+    fn record_requests(&self) -> Arc<Mutex<Vec<Verb>>> {
+        let requests = Arc::<Mutex<Vec<Verb>>>::default();
+        let seen = requests.clone();
+        self.store.choose(move |call| {
+            if is_record(call) {
+                seen.lock().push(call.verb);
+            }
+            Fault::None
+        });
+        requests
     }
 
     /// Gives the next calls of this kind on the lease's record these faults.
@@ -113,6 +129,14 @@ fn tokens(answer: Result<Answer, LeaseError>) -> Result<u64, Option<u64>> {
     answer.unwrap().map(|grant| grant.epoch).map_err(|occupant| occupant.epoch)
 }
 
+/// The token of a grant, which must be above an `earlier` one.
+#[track_caller]
+fn above(earlier: u64, answer: Result<u64, Option<u64>>) -> u64 {
+    let token = answer.unwrap();
+    assert!(token > earlier, "{token} after {earlier}");
+    token
+}
+
 fn landing(answer: Result<Answer, LeaseError>) -> Landing {
     let Err(LeaseError::Store(Error::Unknown(unknown))) = answer else { panic!("{answer:?} is not unknown") };
     unknown.landing
@@ -120,7 +144,7 @@ fn landing(answer: Result<Answer, LeaseError>) -> Landing {
 
 #[test]
 fn classes_of_the_fleet_are_refused_in_every_spelling() {
-    for name in ["seat:a", "node:n1", "worker:drain", "worker:a:b", "protocol:3", "SEAT:a", "Worker:x"] {
+    for name in ["seat:a", "node:n1", "worker:drain", "worker:a:b", "SEAT:a", "Worker:x"] {
         assert!(matches!(Name::parse(name), Err(LeaseError::Reserved(_))), "{name}");
     }
     for name in ["", ":seat:a", "seat.a:b", "se=61t:a", " seat:a", "se%61t:a", "*:a", ">:a", "lock:", "lock::a"] {
@@ -152,50 +176,58 @@ fn terms_are_accepted_at_their_limits_and_refused_past_them() {
 #[tokio::test(start_paused = true)]
 async fn only_the_secret_makes_a_holder() {
     let f = Fleet::new().await;
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
-    assert_eq!(f.acquire(0, BOB).await, Err(Some(1)), "the label is the same");
+    let first = f.acquire(0, ANN).await.unwrap();
+    assert_eq!(f.acquire(0, BOB).await, Err(Some(first)), "the label is the same");
     let owner = f.nodes[1].list("lock").await.unwrap().remove(0).owner;
     for seen in [&*owner, &owner["job:".len()..], BOB] {
-        assert_eq!((f.renew(1, 1, seen).await, f.release(1, 1, seen).await), (Err(Some(1)), Err(Some(1))));
+        assert_eq!(
+            (f.renew(1, first, seen).await, f.release(1, first, seen).await),
+            (Err(Some(first)), Err(Some(first)))
+        );
     }
     let shorter = Terms { holder: "job", secret: ANN, ttl: SECOND, value: None };
-    assert_eq!(tokens(f.nodes[1].acquire(&f.name, &shorter, f.env.now(), || false).await), Err(Some(1)));
-    assert_eq!((f.acquire(1, ANN).await, f.renew(1, 1, ANN).await, f.release(0, 1, ANN).await), (Ok(1), Ok(1), Ok(1)));
-    assert_eq!(f.release(0, 1, ANN).await, Err(None));
+    assert_eq!(tokens(f.nodes[1].acquire(&f.name, &shorter, f.env.now(), || false).await), Err(Some(first)));
+    assert_eq!(
+        (f.acquire(1, ANN).await, f.renew(1, first, ANN).await, f.release(0, first, ANN).await),
+        (Ok(first), Ok(first), Ok(first))
+    );
+    assert_eq!(f.release(0, first, ANN).await, Err(None));
 }
 
 #[tokio::test(start_paused = true)]
 async fn late_renewal_or_release_of_an_earlier_tenure_does_nothing() {
     let f = Fleet::new().await;
-    assert_eq!((f.acquire(0, ANN).await, f.release(0, 1, ANN).await, f.acquire(1, ANN).await), (Ok(1), Ok(1), Ok(2)));
+    let first = f.acquire(0, ANN).await.unwrap();
+    assert_eq!(f.release(0, first, ANN).await, Ok(first));
+    let second = above(first, f.acquire(1, ANN).await);
     let before = f.nodes[0].list("lock").await.unwrap();
-    assert_eq!((f.renew(0, 1, ANN).await, f.release(0, 1, ANN).await), (Err(Some(2)), Err(Some(2))));
+    assert_eq!((f.renew(0, first, ANN).await, f.release(0, first, ANN).await), (Err(Some(second)), Err(Some(second))));
     assert_eq!(f.nodes[0].list("lock").await.unwrap(), before);
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_never_renews_and_an_expired_lease_stays_over() {
     let f = Fleet::new().await;
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     f.env.sleep(TTL - Duration::from_millis(1)).await;
-    assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+    assert_eq!(f.renew(1, first, ANN).await, Ok(first));
     f.env.sleep(TTL).await;
     assert_eq!(f.listed().await, [0_u64; 0]);
-    assert_eq!((f.renew(1, 1, ANN).await, f.renew(0, 1, ANN).await), (Err(None), Err(None)));
-    assert_eq!(f.acquire(0, BOB).await, Ok(2));
+    assert_eq!((f.renew(1, first, ANN).await, f.renew(0, first, ANN).await), (Err(None), Err(None)));
+    let second = above(first, f.acquire(0, BOB).await);
     f.env.sleep(TTL).await;
-    assert_eq!(f.release(0, 2, BOB).await, Err(None));
+    assert_eq!(f.release(0, second, BOB).await, Err(None));
 }
 
 #[tokio::test(start_paused = true)]
 async fn repeated_acquire_through_the_first_node_keeps_a_tenure_that_another_node_renewed() {
     let f = Fleet::new().await;
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     for _ in 0..4 {
         f.env.sleep(TTL / 2).await;
-        assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+        assert_eq!(f.renew(1, first, ANN).await, Ok(first));
     }
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    assert_eq!(f.acquire(0, ANN).await, Ok(first));
 }
 
 #[tokio::test(start_paused = true)]
@@ -203,11 +235,11 @@ async fn renewal_through_a_node_that_never_saw_the_lease_takes_two_requests() {
     let f = Fleet::new().await;
     // Every node reads the names of the nodes every few seconds.
     on!(&f.nodes[1].plane, store => store.names("node").await).unwrap();
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     for _ in 0..3 {
         f.env.sleep(TTL * 3 / 4).await;
         f.counts.take();
-        assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+        assert_eq!(f.renew(1, first, ANN).await, Ok(first));
         let calls = f.counts.take();
         assert_eq!((calls.read, calls.put, calls.total()), (1, 1, 2));
     }
@@ -216,18 +248,18 @@ async fn renewal_through_a_node_that_never_saw_the_lease_takes_two_requests() {
 #[tokio::test(start_paused = true)]
 async fn stale_read_never_makes_a_lease_lost() {
     let f = Fleet::new().await;
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     f.befall(Verb::Read, [Fault::Before]);
-    assert_eq!(f.renew(1, 1, ANN).await, Ok(1), "a deposed leader has no record");
+    assert_eq!(f.renew(1, first, ANN).await, Ok(first), "a deposed leader has no record");
 
     // Such a leader has the record of an earlier tenure, or an expired one of this tenure.
     for earlier in [true, false] {
         let f = Fleet::new().await;
-        let token = if earlier { 2 } else { 1 };
         if earlier {
-            assert_eq!((f.acquire(0, BOB).await, f.release(0, 1, BOB).await), (Ok(1), Ok(1)));
+            let token = f.acquire(0, BOB).await.unwrap();
+            assert_eq!(f.release(0, token, BOB).await, Ok(token));
         }
-        assert_eq!(f.acquire(0, ANN).await, Ok(token));
+        let token = f.acquire(0, ANN).await.unwrap();
         for _ in 0..4 {
             f.env.sleep(TTL / 2).await;
             assert_eq!(f.renew(0, token, ANN).await, Ok(token));
@@ -240,46 +272,47 @@ async fn stale_read_never_makes_a_lease_lost() {
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_missing_record_and_a_listing_are_unknown() {
     let f = Fleet::new().await;
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     f.store.choose(|call| match call.verb {
         Verb::Read => Fault::Before,
         Verb::Put => Fault::DropRequest,
         _ => Fault::None,
     });
-    assert_eq!(landing(f.nodes[1].renew(&f.name, 1, ANN).await), Landing::Settled);
+    assert_eq!(landing(f.nodes[1].renew(&f.name, first, ANN).await), Landing::Settled);
     assert!(matches!(f.nodes[1].list("lock").await, Err(LeaseError::Store(Error::Unknown(_)))));
 }
 
 #[tokio::test(start_paused = true)]
 async fn renewal_in_doubt_is_never_released_by_its_node() {
     let f = Fleet::new().await;
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     f.befall(Verb::Put, [Fault::DropReply]);
-    assert_eq!(landing(f.nodes[0].renew(&f.name, 1, ANN).await), Landing::InFlight);
+    assert_eq!(landing(f.nodes[0].renew(&f.name, first, ANN).await), Landing::InFlight);
     for _ in 0..6 {
         f.env.sleep(TTL / 2).await;
-        assert_eq!(f.renew(1, 1, ANN).await, Ok(1));
+        assert_eq!(f.renew(1, first, ANN).await, Ok(first));
     }
 }
 
-/// The commit is stored without a reply, and the first node's rollback comes after the client has the lease.
+/// The claim is stored without a reply, and the first node's rollback comes after the client has the lease.
 #[tokio::test(start_paused = true)]
 async fn rollback_of_an_acquire_in_doubt_spares_the_lease_of_its_repeat() {
     for renews in [false, true] {
         let f = Fleet::new().await;
-        f.befall(Verb::Put, [Fault::None, Fault::DropReply, Fault::Delay(SECOND)]);
+        f.befall(Verb::Put, [Fault::DropReply, Fault::Delay(SECOND)]);
         assert_eq!(landing(f.wait(0, ANN, Duration::ZERO).await), Landing::InFlight);
         f.env.sleep(SECOND / 10).await;
-        assert_eq!(if renews { f.renew(1, 1, ANN).await } else { f.acquire(1, ANN).await }, Ok(1));
+        let first = f.listed().await[0];
+        assert_eq!(if renews { f.renew(1, first, ANN).await } else { f.acquire(1, ANN).await }, Ok(first));
         f.env.sleep(3 * SECOND).await;
-        assert_eq!(f.acquire(0, BOB).await, Err(Some(1)), "renews: {renews}");
+        assert_eq!(f.acquire(0, BOB).await, Err(Some(first)), "renews: {renews}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn client_that_hangs_up_in_a_claim_or_a_wait_blocks_nothing() {
     let f = Fleet::new().await;
-    f.befall(Verb::Put, [Fault::None, Fault::Delay(2 * SECOND)]);
+    f.befall(Verb::Put, [Fault::Delay(2 * SECOND)]);
     assert!(f.env.within(f.env.now() + SECOND, f.acquire(0, ANN)).await.is_err());
     f.env.sleep(SECOND / 10).await;
     let token = f.acquire(1, BOB).await.unwrap();
@@ -292,17 +325,18 @@ async fn client_that_hangs_up_in_a_claim_or_a_wait_blocks_nothing() {
 #[tokio::test(start_paused = true)]
 async fn wait_ends_with_the_expiry_or_a_release_or_its_time() {
     let f = Fleet::new().await;
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     let began = f.env.now();
-    assert_eq!(tokens(f.wait(1, BOB, SECOND).await), Err(Some(1)));
+    assert_eq!(tokens(f.wait(1, BOB, SECOND).await), Err(Some(first)));
     assert_eq!(f.env.now().since(began), SECOND);
     let grant = f.wait(1, BOB, WAIT_MAX).await.unwrap().unwrap();
-    assert_eq!((grant.epoch, grant.lasts), (2, TTL - SECOND / 2));
+    let second = above(first, Ok(grant.epoch));
+    assert_eq!(grant.lasts, TTL - SECOND / 2);
     assert!((TTL..=TTL + CLAIM_AGAIN).contains(&grant.sent.since(began)), "{:?}", grant.sent.since(began));
 
     let release = async {
         f.env.sleep(SECOND / 100).await;
-        (f.release(1, 2, BOB).await.unwrap(), f.env.now()).1
+        (f.release(1, second, BOB).await.unwrap(), f.env.now()).1
     };
     let (next, released) = join(f.wait(1, ANN, WAIT_MAX), release).await;
     assert_eq!(next.unwrap().unwrap().sent, released, "a release through the same node ends the pause");
@@ -311,7 +345,7 @@ async fn wait_ends_with_the_expiry_or_a_release_or_its_time() {
 #[tokio::test(start_paused = true)]
 async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() {
     let (f, is_stopping) = (Fleet::new().await, AtomicBool::new(false));
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    f.acquire(0, ANN).await.unwrap();
     let (terms, until) = (Terms { holder: "job", secret: BOB, ttl: TTL, value: None }, f.env.now() + WAIT_MAX);
     let waiter = |_| Box::pin(f.nodes[1].acquire(&f.name, &terms, until, || is_stopping.load(Ordering::Relaxed)));
     let stop = async {
@@ -332,9 +366,13 @@ async fn clients_and_the_library_exclude_each_other() {
     let f = Fleet::new().await;
     let Plane::Test(library) = &f.nodes[0].plane else { unreachable!() };
     let Acquire::Held(lease) = library.acquire("lock:report", TTL).await.unwrap() else { panic!("it is free") };
-    assert_eq!((f.acquire(1, ANN).await, f.release(0, 1, library.owner()).await), (Err(Some(1)), Err(Some(1))));
+    let first = lease.token();
+    assert_eq!(
+        (f.acquire(1, ANN).await, f.release(0, first, library.owner()).await),
+        (Err(Some(first)), Err(Some(first)))
+    );
     lease.release().await.unwrap();
-    assert_eq!(f.acquire(0, ANN).await, Ok(2));
+    above(first, f.acquire(0, ANN).await);
     assert!(matches!(library.acquire("lock:report", TTL).await.unwrap(), Acquire::Refused(_)));
 }
 
@@ -345,10 +383,6 @@ async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
     for seed in 0..4 {
         let f = Fleet::with(seed, rates).await;
         let (last, tenures) = (Mutex::new((0, f.env.now())), Mutex::new(0));
-        for node in &f.nodes {
-            // A node offers a release only after it has read the broker's clock.
-            while on!(&node.plane, store => store.names("node").await).is_err() {}
-        }
         let node = || usize::from(f.env.below(2) == 0);
         let client = async |client: u32| {
             for round in 0..10 {
@@ -391,12 +425,12 @@ async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
 async fn acquire_with_full_queues_is_busy_only_if_it_must_wait() {
     let f = Fleet::new().await;
     let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].library().queued().occupy_place(name)));
-    let (_first, second) = (crowd("lock:a"), crowd("lock:b"));
-    for _repeat in 0..2 {
-        assert_eq!(tokens(f.wait(0, ANN, SECOND).await), Ok(1));
-    }
-    assert_eq!(f.acquire(0, BOB).await, Err(Some(1)));
+    let _crowd = crowd("lock:a");
+    let other_crowd = crowd("lock:b");
+    let first = tokens(f.wait(0, ANN, SECOND).await).unwrap();
+    assert_eq!(tokens(f.wait(0, ANN, SECOND).await), Ok(first), "a repeat");
+    assert_eq!(f.acquire(0, BOB).await, Err(Some(first)));
     assert!(matches!(f.wait(0, BOB, SECOND).await, Err(LeaseError::Busy { most: 512, .. })));
-    drop(second);
-    assert_eq!(tokens(f.wait(0, BOB, WAIT_MAX).await), Ok(2));
+    drop(other_crowd);
+    above(first, tokens(f.wait(0, BOB, WAIT_MAX).await));
 }

@@ -1,21 +1,19 @@
 //! The handover that the first waiter writes.
 
-use coordproto::backup::floor::LIFT_GRACE;
+use coordproto::lease::KnownVersion;
+use engine::lease::{CHECK_LIFETIME, raise_bases};
 
 use super::*;
 
-/// How long a release waits for the first waiter's write.
-const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// Ann holds the lease through the first node, which listens for waiters and knows the broker's clock.
-async fn held() -> Fleet {
+/// Ann holds the lease through the first node, which listens for waiters and knows the broker's clock. Returns her token.
+async fn held() -> (Fleet, u64) {
     let f = Fleet::new().await;
     on!(&f.nodes[0].plane, store => store.names("node").await).unwrap();
-    assert_eq!(tokens(f.wait(0, ANN, WAIT_MAX).await), Ok(1));
-    f
+    let first = tokens(f.wait(0, ANN, WAIT_MAX).await).unwrap();
+    (f, first)
 }
 
-/// Runs `then` once Bob has prepared on this node. Returns his answer.
+/// Runs `then` once Bob waits on this node. Returns his answer.
 async fn with_waiter(f: &Fleet, node: usize, then: impl Future<Output = ()>) -> Result<Answer, LeaseError> {
     let then = async { (f.env.sleep(TRIP).await, then.await) };
     join(f.wait(node, BOB, WAIT_MAX), then).await.0
@@ -24,71 +22,78 @@ async fn with_waiter(f: &Fleet, node: usize, then: impl Future<Output = ()>) -> 
 #[tokio::test(start_paused = true)]
 async fn handover_is_one_write_and_a_repeated_release_is_refused() {
     for node in 0..2 {
-        let f = held().await;
+        let (f, first) = held().await;
         let release = async {
             f.counts.take();
-            assert_eq!((f.release(0, 1, ANN).await, f.counts.take().total()), (Ok(1), 1));
-            assert_eq!([f.release(0, 1, ANN).await, f.release(1, 1, ANN).await], [Err(Some(2)); 2]);
+            assert_eq!((f.release(0, first, ANN).await, f.counts.take().total()), (Ok(first), 1));
         };
-        assert_eq!(tokens(with_waiter(&f, node, release).await), Ok(2));
-        assert_eq!(f.renew(0, 2, BOB).await, Ok(2));
+        let second = above(first, tokens(with_waiter(&f, node, release).await));
+        assert_eq!([f.release(0, first, ANN).await, f.release(1, first, ANN).await], [Err(Some(second)); 2]);
+        assert_eq!(f.renew(0, second, BOB).await, Ok(second));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_tenure_is_handed_over_in_one_write_and_without_a_pause_right_after_a_renewal() {
-    for (renews_on, rest, writes) in [(0, CLAIM_AGAIN, 1), (0, Duration::ZERO, 2), (1, Duration::ZERO, 3)] {
-        let f = held().await;
+async fn long_tenure_is_handed_over_without_a_pause_through_any_node() {
+    use Verb::{Put, Read};
+    // The first node's offer after a renewal through the other is stale, so the waiter declines it.
+    let cases: [(usize, usize, &[Verb]); 4] =
+        [(0, 0, &[Put]), (1, 1, &[Put]), (0, 1, &[Read, Put]), (1, 0, &[Put, Read, Read, Put, Put])];
+    for (renews_on, releases_on, expected) in cases {
+        let (f, first) = held().await;
         let release = async {
             for node in [0, 0, renews_on] {
                 f.env.sleep(TTL / 2).await;
-                assert_eq!(f.renew(node, 1, ANN).await, Ok(1));
+                assert_eq!(f.renew(node, first, ANN).await, Ok(first));
             }
-            f.env.sleep(rest).await;
-            let (began, _) = (f.env.now(), f.counts.take());
-            assert_eq!((f.release(0, 1, ANN).await, f.env.now()), (Ok(1), began));
+            let began = f.env.now();
+            let requests = f.record_requests();
+            assert_eq!(f.release(releases_on, first, ANN).await, Ok(first));
+            (began, requests)
         };
-        assert_eq!(tokens(with_waiter(&f, 1, release).await), Ok(2));
-        let calls = f.counts.take();
-        assert_eq!((calls.put, calls.read > 0, f.nodes[0].listens()), (writes, writes > 1, true));
+        let (next, (began, requests)) = join(f.wait(1, BOB, WAIT_MAX), release).await;
+        above(first, tokens(next));
+        assert_eq!(*requests.lock(), expected, "renewed on {renews_on}, released on {releases_on}");
+        assert!(f.env.now().since(began) < TRIP && f.nodes[0].listens());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn wrong_secret_wrong_token_and_a_bar_hand_nothing_over() {
-    let f = held().await;
+    let (f, first) = held().await;
     let expiry = f.env.now() + TTL;
     let release = async {
-        assert_eq!([f.release(0, 1, BOB).await, f.release(0, 2, ANN).await], [Err(Some(1)); 2]);
-        f.nodes[1].bar(&f.name, 1).await.unwrap().unwrap();
-        assert_eq!(f.release(0, 1, ANN).await, Err(Some(1)));
+        assert_eq!([f.release(0, first, BOB).await, f.release(0, first + 1, ANN).await], [Err(Some(first)); 2]);
+        f.nodes[1].bar(&f.name, first).await.unwrap().unwrap();
+        assert_eq!(f.release(0, first, ANN).await, Err(Some(first)));
     };
-    assert_eq!((tokens(with_waiter(&f, 1, release).await), f.env.now() >= expiry), (Ok(2), true));
+    above(first, tokens(with_waiter(&f, 1, release).await));
+    assert!(f.env.now() >= expiry);
 }
 
 #[tokio::test(start_paused = true)]
-async fn release_after_an_expiry_or_a_forced_end_is_refused_beside_a_prepared_waiter() {
+async fn release_after_an_expiry_or_a_forced_end_is_refused_beside_a_waiter() {
     for is_forced in [false, true] {
-        let f = held().await;
+        let (f, first) = held().await;
         let release = async {
             match is_forced {
-                true => assert_eq!(tokens(f.nodes[1].end(&f.name, 1).await), Ok(1)),
+                true => assert_eq!(tokens(f.nodes[1].end(&f.name, first).await), Ok(first)),
                 false => f.env.sleep(TTL - TRIP).await,
             }
-            assert!(f.release(0, 1, ANN).await.is_err(), "{is_forced}");
+            assert!(f.release(0, first, ANN).await.is_err(), "{is_forced}");
         };
-        assert_eq!(tokens(with_waiter(&f, 1, release).await), Ok(2));
+        above(first, tokens(with_waiter(&f, 1, release).await));
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn release_is_a_yes_whatever_becomes_of_the_waiters_write() {
     for fault in [Fault::DropRequest, Fault::DropReply, Fault::Late(SECOND), Fault::Delay(SECOND), Fault::Refused] {
-        let f = held().await;
+        let (f, first) = held().await;
         let release = async {
             f.befall(Verb::Put, [fault]);
             let by = f.env.now() + OFFER_TIMEOUT;
-            assert_eq!((f.release(0, 1, ANN).await, f.env.now() <= by), (Ok(1), true), "{fault:?}");
+            assert_eq!((f.release(0, first, ANN).await, f.env.now() <= by), (Ok(first), true), "{fault:?}");
         };
         let granted = with_waiter(&f, 1, release).await.map(|answer| answer.unwrap().epoch);
         f.env.sleep(2 * SECOND).await;
@@ -98,41 +103,39 @@ async fn release_is_a_yes_whatever_becomes_of_the_waiters_write() {
 
 #[tokio::test(start_paused = true)]
 async fn late_offer_leaves_a_later_grant_of_the_same_holder_alone() {
-    let f = held().await;
-    let (first, expiry) = (f.nodes[0].list("lock").await.unwrap().remove(0), f.env.now() + TTL);
-    let offer = Notice::Offered(Tenure::new(first.owner, 1, 10_000, (first.revision, first.deadline)));
+    let (f, first) = held().await;
+    let revision = f.nodes[0].list("lock").await.unwrap()[0].revision;
+    let expiry = f.env.now() + TTL;
+    let offer = Notice::Offered(KnownVersion { revision, token: first, base: first - revision });
     let late = async {
-        assert_eq!(f.acquire(0, ANN).await, Ok(1));
+        assert_eq!(f.acquire(0, ANN).await, Ok(first));
         f.nodes[0].library().queued().tell(f.name.as_str(), &offer).await;
     };
-    assert_eq!((tokens(with_waiter(&f, 1, late).await), f.env.now() >= expiry), (Ok(2), true));
-}
-
-const FLOOR: u64 = 1 << 50;
-
-async fn lift(f: &Fleet) {
-    let store = f.join("restores").await;
-    let (_, epochs) = store.buckets().iter().find(|(slot, _)| slot.name == "epochs").unwrap();
-    engine::store::bulk::empty(epochs, FLOOR, f.env.now() + TTL).await.unwrap();
+    above(first, tokens(with_waiter(&f, 1, late).await));
+    assert!(f.env.now() >= expiry);
 }
 
 #[tokio::test(start_paused = true)]
 async fn token_from_before_a_restore_is_not_handed_over() {
-    let f = held().await;
+    let (f, first) = held().await;
+    let floor = first + (1 << 40);
     let release = async {
-        lift(&f).await;
-        f.env.sleep(LIFT_GRACE).await;
-        assert_eq!(f.release(0, 1, ANN).await, Ok(1));
+        let store = f.join("restores").await;
+        let (_, epochs) = store.buckets().iter().find(|(slot, _)| slot.name == "epochs").unwrap();
+        raise_bases(epochs, floor).await.unwrap();
+        f.env.sleep(CHECK_LIFETIME).await;
+        assert_eq!(f.release(0, first, ANN).await, Ok(first));
     };
-    assert!(tokens(with_waiter(&f, 1, release).await).unwrap() > FLOOR);
+    above(floor, tokens(with_waiter(&f, 1, release).await));
 }
 
 #[tokio::test(start_paused = true)]
 async fn node_keeps_listening_for_the_holder_that_it_handed_over_to() {
-    let f = held().await;
+    let (f, first) = held().await;
     let terms = Terms { holder: "bob", secret: BOB, ttl: 5 * TTL, value: None };
-    let release = async { (f.env.sleep(TRIP).await, f.release(0, 1, ANN).await).1 };
+    let release = async { (f.env.sleep(TRIP).await, f.release(0, first, ANN).await).1 };
     let (granted, released) = join(f.nodes[0].acquire(&f.name, &terms, f.env.now() + TTL, || false), release).await;
     f.env.sleep(3 * TTL).await;
-    assert_eq!((tokens(granted), released, f.nodes[0].listens()), (Ok(2), Ok(1), true));
+    above(first, tokens(granted));
+    assert_eq!((released, f.nodes[0].listens()), (Ok(first), true));
 }

@@ -7,10 +7,9 @@ async fn clients_and_tasks_wait_in_one_line_and_hand_over_in_one_write() {
     let f = Fleet::new().await;
     let program = f.join("program").await;
     on!(&f.nodes[0].plane, store => store.names("node").await).unwrap();
-    assert_eq!(tokens(f.wait(0, ANN, WAIT_MAX).await), Ok(1));
+    let first = tokens(f.wait(0, ANN, WAIT_MAX).await).unwrap();
     let arrive = async |place: u32| {
         f.env.sleep(place * TRIP).await;
-        f.env.set_forward(place * TRIP);
     };
     let task = async |place: u32| {
         arrive(place).await;
@@ -30,10 +29,32 @@ async fn clients_and_tasks_wait_in_one_line_and_hand_over_in_one_write() {
     };
     let release = async {
         f.env.sleep(5 * TRIP).await;
-        f.release(0, 1, ANN).await.unwrap()
+        f.release(0, first, ANN).await.unwrap()
     };
     let served = tokio::join!(release, Box::pin(task(1)), client(2), Box::pin(task(3)));
-    assert_eq!(served, (1, 2, 3, 4));
+    assert!(<[u64; 4]>::from(served).is_sorted_by(|earlier, later| earlier < later), "{served:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn task_hands_over_in_one_write_and_no_read_within_its_process_and_to_another() {
+    let f = Fleet::new().await;
+    let programs = [f.join("one").await, f.join("another").await];
+    for next in &programs {
+        let lease = programs[0].wait_for("lock:report", TTL).await.unwrap();
+        let first = lease.token();
+        let release = async {
+            f.env.sleep(TTL + TRIP).await;
+            let began = f.env.now();
+            let requests = f.record_requests();
+            assert!(lease.release().await.unwrap());
+            (began, requests)
+        };
+        let (granted, (began, requests)) = join(Box::pin(next.wait_for("lock:report", TTL)), release).await;
+        let granted = granted.unwrap();
+        above(first, Ok(granted.token()));
+        assert_eq!((requests.lock().clone(), f.env.now()), (vec![Verb::Put], began), "{}", next.node());
+        assert!(granted.release().await.unwrap());
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -53,22 +74,24 @@ async fn observers_over_http_and_in_rust_see_the_same_leaders_and_values() {
     };
     both_see(None).await;
     let lease = program.campaign("lock:report", TTL, "10.0.0.1").await.unwrap();
-    both_see(Some(("program", 1, "10.0.0.1"))).await;
+    let first = lease.token();
+    both_see(Some(("program", first, "10.0.0.1"))).await;
     assert!(lease.proclaim("10.0.0.2").await.unwrap());
-    both_see(Some(("program", 1, "10.0.0.2"))).await;
+    both_see(Some(("program", first, "10.0.0.2"))).await;
     lease.release().await.unwrap();
     both_see(None).await;
     let terms = Terms { holder: "job", secret: ANN, ttl: TTL, value: Some("10.0.0.3") };
-    assert_eq!(tokens(f.nodes[0].acquire(&f.name, &terms, f.env.now(), || false).await), Ok(2));
-    both_see(Some(("job", 2, "10.0.0.3"))).await;
+    let second = above(first, tokens(f.nodes[0].acquire(&f.name, &terms, f.env.now(), || false).await));
+    both_see(Some(("job", second, "10.0.0.3"))).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn client_does_not_inherit_the_status_of_a_program() {
     let f = Fleet::new().await;
     let lease = f.join("program").await.wait_for("lock:report", TTL).await.unwrap();
+    let first = lease.token();
     lease.describe("10.0.0.1".into()).await.unwrap();
     lease.release().await.unwrap();
-    assert_eq!(f.acquire(0, ANN).await, Ok(2));
+    above(first, f.acquire(0, ANN).await);
     assert_eq!(f.nodes[0].list("lock").await.unwrap()[0].meta, None);
 }

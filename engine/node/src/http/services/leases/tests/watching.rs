@@ -1,7 +1,5 @@
 //! Observers of a lease or a class.
 
-use std::sync::Arc;
-
 use super::super::observers::CONFIRM_EVERY;
 use super::*;
 
@@ -28,26 +26,35 @@ async fn requests_of(observers: u32, target: &Target) -> u64 {
     let began = f.env.now();
     let holders = async {
         f.env.sleep(SECOND).await;
-        assert_eq!(f.acquire(0, ANN).await, Ok(1));
+        let first = f.acquire(0, ANN).await.unwrap();
         f.env.sleep(2 * SECOND).await;
-        assert_eq!(f.release(0, 1, ANN).await, Ok(1));
+        assert_eq!(f.release(0, first, ANN).await, Ok(first));
         // Half of the observers are between two requests then.
         f.env.sleep(100 * MS).await;
-        assert_eq!(f.acquire(0, BOB).await, Ok(2));
+        let second = above(first, f.acquire(0, BOB).await);
         f.env.sleep(3900 * MS).await;
-        assert_eq!(f.renew(0, 2, BOB).await, Ok(2));
+        assert_eq!(f.renew(0, second, BOB).await, Ok(second));
+        (first, second)
     };
     let observer = async |number: u32| {
         let mut after = String::new();
-        for expected in [(0, None), (1, Some(1)), (3, None), (3, Some(2)), (17, None), (37, None), (57, None)] {
+        let mut changes = Vec::new();
+        for _ in 0..7 {
             let seen = f.nodes[1].observe(target, &after, WAIT_MAX, || false).await.unwrap();
-            assert_eq!((f.env.now().since(began).as_secs(), token(&seen)), expected);
+            changes.push((f.env.now().since(began).as_secs(), token(&seen)));
             after.clone_from(&seen.version);
             f.env.sleep(number * MS).await;
         }
+        changes
     };
     f.counts.take();
-    join(holders, join_all((1..=observers).map(observer))).await;
+    let ((first, second), seen) = join(holders, join_all((1..=observers).map(observer))).await;
+    for changes in seen {
+        assert_eq!(
+            changes,
+            [(0, None), (1, Some(first)), (3, None), (3, Some(second)), (17, None), (37, None), (57, None)]
+        );
+    }
     f.env.sleep(2 * CONFIRM_EVERY).await;
     let requests = f.counts.take().total();
     f.env.sleep(WAIT_MAX).await;
@@ -68,11 +75,11 @@ async fn observer_that_moves_to_a_stale_watch_never_goes_back() {
     f.silence_watches();
     assert_eq!(token(&f.observe(1, "").await.unwrap()), None);
     f.store.choose(|_| Fault::None);
-    assert_eq!(f.acquire(0, ANN).await, Ok(1));
+    let first = f.acquire(0, ANN).await.unwrap();
     let (held, began) = (f.observe(0, "").await.unwrap(), f.env.now());
     let seen = f.nodes[1].observe(&Target::Lease(f.name.clone()), &held.version, SECOND, || false).await.unwrap();
-    assert_eq!((token(&seen), f.env.now().since(began)), (Some(1), SECOND));
-    assert_eq!(f.release(0, 1, ANN).await, Ok(1));
+    assert_eq!((token(&seen), f.env.now().since(began)), (Some(first), SECOND));
+    assert_eq!(f.release(0, first, ANN).await, Ok(first));
     assert_eq!(token(&f.observe(1, &seen.version).await.unwrap()), None);
     assert_eq!(f.env.now().since(began), SECOND + CONFIRM_EVERY);
 }

@@ -216,6 +216,7 @@ contract! {
         one_expectation_is_met_once
         a_give_back_is_not_settled_by_the_past
         a_lost_race_is_not_told_from_the_past
+        claim_that_loses_many_races_for_a_free_lease_gets_a_definite_answer
         an_unknown_after_a_doubtful_refusal_may_still_land
         a_give_back_touches_no_other_owners_lease
         a_give_back_spares_what_a_sibling_was_granted

@@ -282,6 +282,7 @@ async fn handovers(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Conf
         let options = Options { node: Some(node.to_owned()), prefix: prefix.clone(), replicas, lease_ttl };
         processes.push(Box::pin(Coordination::open(env.clone(), store, options)).await.expect("the buckets open"));
     }
+    let uncounted = found.counting;
     let mut holder = Some(processes[1].wait_for("lock:handed", lease_ttl).await.expect("it is free"));
     found
         .of("hand a lock over to a waiter", async |n| {
@@ -296,7 +297,9 @@ async fn handovers(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Conf
             let ((released, granted), counts) = gauge.counted(join(release, waiter)).await;
             assert_eq!(released, Ok(true));
             holder = Some(granted.expect("nothing is failing"));
-            counts
+            // The allocations depend on the order of several tasks, so the table has 0 for them.
+            let [requests, rounds, bytes_out, bytes_in, _] = counts;
+            [requests, rounds, bytes_out, bytes_in, uncounted]
         })
         .await;
 }

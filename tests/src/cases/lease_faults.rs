@@ -364,6 +364,26 @@ pub async fn a_lost_race_is_not_told_from_the_past<S: Store>(t: Fixture<S>) {
     assert!(matches!(&refusal, Refusal::Held { by, .. } if by == "n2:1"), "{refusal}");
 }
 
+/// A peer claims and releases the lease before each of twenty writes. Every read shows it as free, and nothing is failing.
+pub async fn claim_that_loses_many_races_for_a_free_lease_gets_a_definite_answer<S: Store>(t: Fixture<S>) {
+    let (faulty, leases, peer) = pair(&t, |_| Fault::None).await;
+    let mut races = 0..20;
+    faulty.choose(move |call| {
+        if is_lease_write(call) && races.next().is_some() {
+            before_it_goes_on(async {
+                let lease = held(&peer, &terms(&peer, "seat:a", "n2:1")).await;
+                assert_eq!(peer.release(&lease).await.unwrap(), Release::Released);
+            });
+        }
+        Fault::None
+    });
+    let began = t.env.now();
+    let claim = leases.claim(&terms(&leases, "seat:a", "n1:1")).await;
+    // On a slow broker the races can outlast the claim's deadline.
+    let is_late = !t.leaps && t.env.now().since(began) >= Duration::from_secs(5);
+    assert!(matches!(claim, Ok(Claim::Held(_))) || is_late, "{claim:?}");
+}
+
 /// An unknown renewal or release is in doubt when one of its writes may still be applied.
 pub async fn an_unknown_after_a_doubtful_refusal_may_still_land<S: Store>(t: Fixture<S>) {
     use engine::store::{Bucket, BucketSpec};

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error};
 use coordproto::key::{Filter, Key};
-use coordproto::lease::PROTOCOL;
-use coordproto::record::lease::LeaseRecord;
+use coordproto::record::lease::{LeaseRecord, PROTOCOL};
 use coordproto::record::token_base::{self, BaseRecord, START_MAX, TOKEN_LIMIT};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES, Slot};
 use engine::lease::{CHECK_LIFETIME, Lease, Leases, Refusal, Release, Renew, raise_bases};

@@ -66,6 +66,17 @@ impl Fleet {
         (link.clone(), self.process_on(link).await)
     }
 
+    /// A process that hears of no later election from these leaders.
+    async fn misled_process(&self, leaders: DeposedLeaders) -> Process {
+        let process = self.process_on(Hooked::new(self.store.clone(), leaders)).await;
+        // A check of each base gets the answers that the leaders repeat from then on.
+        self.env.sleep(CHECK_LIFETIME).await;
+        for name in ["seat:first", "lock:first"] {
+            next_token(&process, name).await;
+        }
+        process
+    }
+
     async fn counted_process(&self) -> (Counting<Memory>, Process) {
         let counting = Counting::new(self.store.clone());
         let process = self.process_on(counting.clone()).await;
@@ -294,7 +305,7 @@ async fn check_finds_a_new_base_beside_one_deposed_leader() {
     let of_duties = DeposedLeaders { bases: None, ..DeposedLeaders::of_all_buckets() };
     for deposed in [of_epochs, of_duties] {
         let fleet = Fleet::start().await;
-        let misled = fleet.process_on(Hooked::new(fleet.store.clone(), deposed)).await;
+        let misled = fleet.misled_process(deposed).await;
         let token = next_token(&fleet.elect().await, LOCK).await;
         let base = fleet.base(&DUTIES).await;
         fleet.env.sleep(CHECK_LIFETIME).await;
@@ -308,7 +319,7 @@ async fn check_finds_a_new_base_beside_one_deposed_leader() {
 async fn process_with_an_old_base_opens_again_at_a_record_with_a_higher_token() {
     for (slot, name) in KINDS {
         let fleet = Fleet::start().await;
-        let misled = fleet.process_on(Hooked::new(fleet.store.clone(), DeposedLeaders::of_all_buckets())).await;
+        let misled = fleet.misled_process(DeposedLeaders::of_all_buckets()).await;
         let token = next_token(&fleet.elect().await, name).await;
         let base = fleet.base(slot).await;
         fleet.env.sleep(CHECK_LIFETIME * 5).await;
@@ -322,8 +333,10 @@ async fn process_with_an_old_base_opens_again_at_a_record_with_a_higher_token() 
 #[tokio::test(start_paused = true)]
 async fn opening_ends_before_a_record_of_a_later_base_expires() {
     let fleet = Fleet::start().await;
-    let misled = fleet.process_on(Hooked::new(fleet.store.clone(), DeposedLeaders::of_all_buckets())).await;
+    let misled = fleet.misled_process(DeposedLeaders::of_all_buckets()).await;
     let token = next_token(&fleet.elect().await, "seat:a").await;
+    fleet.env.sleep(CHECK_LIFETIME).await;
+    assert!(next_token(&misled, "seat:fresh").await < token, "it still has the old base");
     fleet.env.sleep(misled.lease_ttl()).await;
     assert!(next_token(&misled, "seat:a").await > token);
 }

@@ -13,6 +13,7 @@ use coordproto::key::Key;
 use coordproto::listing::Version;
 use coordproto::record::config::pointer_key;
 use coordproto::slot::{CHANNELS, CONFIG, EPOCHS, OBJECTS, Slot};
+use engine::election;
 use engine::env::Instant;
 use engine::lease::{CHECK_LIFETIME, raise_bases};
 use engine::store::{Bucket, Expect, Put, Write, bulk};
@@ -171,7 +172,11 @@ impl<'a, B: Bucket> Hold<'a, B> {
     /// Empties `config` and lifts its sequence above the floor, and raises the bases of the fencing tokens to it.
     pub(super) async fn lift(&mut self) -> Result<(), Error> {
         let until = self.renew().await?;
-        bulk::empty(bucket(self.buckets, &CONFIG), self.marker.floor, until).await?;
+        let config = bucket(self.buckets, &CONFIG);
+        bulk::empty(config, self.marker.floor, until).await?;
+        // A key that was written beside the lift takes no conditional write until the leader changes.
+        config.step_down().await?;
+        election::wait(config.env(), async { config.standing(config.deadline()).await }).await?;
         let epochs = bucket(self.buckets, &EPOCHS);
         raise_bases(epochs, self.marker.floor).await?;
         // After that, no process grants a token under an earlier base.

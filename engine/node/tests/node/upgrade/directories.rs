@@ -54,6 +54,7 @@ async fn lone_node_keeps_everything_and_becomes_one_of_three() {
     let mut start = async |program: Option<&PathBuf>, until: &str| {
         lone.program = program.cloned();
         let mut node = lone.start(0, &[]);
+        node.store_dir = data.join("broker");
         node.until("it listens", ROUTED, |_| true).await;
         node.token = node.read(text(&data.join("api-token"))).trim().to_owned();
         node.reply(until).await;
@@ -93,7 +94,8 @@ async fn lone_node_keeps_everything_and_becomes_one_of_three() {
     // The copy of the old node's directory becomes n1 of three. The others then have everything, also without n1.
     let before = provider.requests().len();
     three.set(&defaults);
-    let [n3, n1, n2] = [2, 0, 1].map(|index| three.start(index, &[]));
+    let [mut n3, n1, n2] = [2, 0, 1].map(|index| three.start(index, &[]));
+    n3.store_dir = n3.home.join(DATA).join("broker");
     join_all([&n1, &n2, &n3].map(|node| node.reply("/ready"))).await;
     n3.succeeds(&["ok-to-stop", "n1"], "").await;
     stop(n1).await;

@@ -1,8 +1,11 @@
 //! Programs of the last release on a cluster that is upgraded or recovered.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use engine::Acquire;
+use engine::broker::{Access, Tls};
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::process::{Child, Command};
 
@@ -20,22 +23,17 @@ async fn released_cluster(dir: &Path) -> (Fleet, Vec<Node>) {
 }
 
 /// Starts the last release's `crewlet lock` on the lock `job`. Its command creates a file, and works until its input ends.
-fn released_lock(node: &Node, file: &Path) -> Child {
+fn released_lock(url: &str, file: &Path) -> Child {
     let mut lock = Command::new(released());
-    lock.args(["lock", "job", "--ttl", "10m", "--wait", "10m", "--url", &broker_url(node), "--", "sh", "-c"]);
+    lock.args(["lock", "job", "--ttl", "10m", "--wait", "10m", "--url", url, "--", "sh", "-c"]);
     lock.arg(format!("touch {}; cat", file.display())).stdin(Stdio::piped()).kill_on_drop(true).spawn().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the last release: .ci/long upgrade"]
-async fn upgrade_waits_for_older_nodes_keeps_locks_and_gives_an_older_program_no_lease() {
+async fn cluster_waits_for_its_older_nodes_and_keeps_a_programs_lock_and_spend() {
     let dir = tempfile::tempdir().unwrap();
     let (fleet, mut nodes) = released_cluster(dir.path()).await;
-    let [holder_works, waiter_works] = ["holder", "waiter"].map(|name| dir.path().join(name));
-    let mut holder = released_lock(&nodes[1], &holder_works);
-    nodes[1].wait(ROUTED).until("the holder works", async || holder_works.exists()).await;
-    let _waiter = released_lock(&nodes[1], &waiter_works);
-
     nodes[0].stop().await;
     nodes[0] = fleet.start(0, &[]);
     nodes[0].logged(r#"upgrade_waits_for_older_process lease="node:n2""#, 1).await;
@@ -44,15 +42,38 @@ async fn upgrade_waits_for_older_nodes_keeps_locks_and_gives_an_older_program_no
     nodes.extend([1, 2].map(|index| fleet.start(index, &[])));
     join_all(nodes.iter().map(Node::joined)).await;
     Box::pin(program_continues(&nodes[1])).await;
+}
 
-    let store = engine::connect(broker_url(&nodes[1])).leases_only().await.unwrap();
+/// The brokers run throughout, as an external NATS does.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the last release: .ci/long upgrade"]
+async fn older_program_that_was_left_running_keeps_its_lock_and_gets_no_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let brokers = broker(&released(), &dir.path().join("home"), "3").await;
+    let [holder_works, waiter_works] = ["holder", "waiter"].map(|name| dir.path().join(name));
+    let mut holder = released_lock(&brokers.url, &holder_works);
+    brokers.wait(ROUTED).until("the holder works", async || holder_works.exists()).await;
+    let access = Access::external(&brokers.url, None, Tls::default()).unwrap();
+    let observer = Box::pin(access.connect_options().await.unwrap().connect(access.urls())).await.unwrap();
+    let mut counter_writes = observer.subscribe("$KV.crewlet_epochs.lock.job").await.unwrap();
+    observer.flush().await.unwrap();
+    let mut next_counter_write = async |what: &str| {
+        brokers.env.within(brokers.env.now() + ROUTED, counter_writes.next()).await.expect(what);
+    };
+    let _waiter = released_lock(&brokers.url, &waiter_works);
+    next_counter_write("the waiter takes a token ahead").await;
+
+    let store = engine::connect(&brokers.url).leases_only().await.unwrap();
     assert!(matches!(store.acquire("lock:job", ROUTED).await.unwrap(), Acquire::Refused(_)));
-    // The older waiter hears of this release, and tries to claim.
+    let late = ["lock", "other", "--url", &brokers.url, "--", "true"];
+    assert_ne!(kit::run(text(&released()), &late, &[], "").await.0, 0, "an older program cannot start");
+    // The waiter trusts its token for a second without reading the counter.
+    brokers.env.sleep(Duration::from_secs(1)).await;
     drop(holder.stdin.take());
     assert!(holder.wait().await.unwrap().success());
-    let late = ["lock", "other", "--url", &broker_url(&nodes[1]), "--", "true"];
-    assert_ne!(kit::run(text(&released()), &late, &[], "").await.0, 0, "an older program cannot start");
-    assert!(store.wait_for("lock:job", ROUTED).await.unwrap().token() > BASE_MIN);
+    next_counter_write("the waiter asks for another token").await;
+    let next = brokers.env.within(brokers.env.now() + ROUTED, store.wait_for("lock:job", ROUTED)).await;
+    assert!(next.expect("the lock is free").unwrap().token() > BASE_MIN);
     assert!(!waiter_works.exists());
 }
 

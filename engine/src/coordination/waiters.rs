@@ -20,7 +20,6 @@ use std::time::Duration;
 use coordproto::answer::{Error, Unknown};
 use coordproto::lease::LeaseRequest;
 use coordproto::waiters::Notice;
-use futures_util::FutureExt;
 
 use self::line::Cue;
 use self::queue::Waiter;
@@ -285,12 +284,22 @@ pub(super) async fn release<S: Store>(
     queues: &Queues,
     leases: &Leases<S>,
     lease: &Handle,
-    free_name: impl FnOnce(),
+    mut free_name: impl FnMut(),
 ) -> Result<Release, Unknown> {
     let name = lease.resource().name();
     let mut handover = Handover::Unknown;
     let release = match queues.offer(name, lease.last_version()) {
-        Some(offer) => leases.hand_over(lease, offer.inspect(|answer| handover = *answer)).await?,
+        Some(offer) => {
+            let offer = async {
+                // Only then, because an `acquire` in this process would replace the ended tenure ahead of the line.
+                if queues.has_first_waiter(name) {
+                    free_name();
+                }
+                handover = offer.await;
+                handover
+            };
+            leases.hand_over(lease, offer).await?
+        }
         None => {
             if queues.listens_for(name) {
                 queues.tell(name, &Notice::Releasing(lease.epoch())).await;

@@ -353,7 +353,7 @@ impl<B: Bucket> LeasesInner<B> {
         for _ in 0..ROUNDS {
             // The bytes were freed, because the tenure has ended and a later one has replaced it.
             if last.value.is_empty() {
-                return Ok(RecordAfterRelease::Nothing);
+                return Ok(RecordAfterRelease::Taken);
             }
             let released = last.record().map_err(|cause| undecodable(lease, cause))?.released().encode();
             let resource = lease.resource();

@@ -119,6 +119,10 @@ impl Line {
         self.first_own() == Some(since) && self.first_ahead().is_none()
     }
 
+    pub(super) fn has_first_waiter(&self) -> bool {
+        self.first_own().is_some_and(|since| self.is_first(since))
+    }
+
     pub(super) fn wake_first(&self) {
         self.own.values().next().inspect(|first| first.notify_one());
     }
@@ -187,7 +191,7 @@ impl Line {
             // The releasing client may ask again at once, so its node must know that others wait.
             Notice::Releasing(token) => {
                 self.last_grant.take_if(|grant| grant.epoch == token);
-                return self.first_own().is_some_and(|since| self.is_first(since));
+                return self.has_first_waiter();
             }
             Notice::Offered(offer) => {
                 self.ended = offer.token;

@@ -191,6 +191,11 @@ impl Queues {
         self.by_name.lock().get(name).is_some_and(|(queue, _)| queue.line.lock().has_waiters())
     }
 
+    /// Whether the fleet's first waiter is a request of this process.
+    pub(super) fn has_first_waiter(&self, name: &str) -> bool {
+        self.by_name.lock().get(name).is_some_and(|(queue, _)| queue.line.lock().has_first_waiter())
+    }
+
     /// Keeps an open queue listening while a client may work, so that its release finds the first waiter.
     pub(super) fn note_grant(&self, name: &str, grant: &Grant) {
         if let Some((queue, _)) = self.by_name.lock().get(name) {

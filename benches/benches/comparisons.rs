@@ -19,7 +19,7 @@ fn records(c: &mut Criterion) {
     let spend = budget();
     let lease_wire = lease.encode();
     let spend_wire = spend.encode();
-    group.bench_function("lease: decode, serde_json", |b| b.iter(|| LeaseRecord::decode(black_box(&lease_wire))));
+    group.bench_function("lease: decode, serde_json", |b| b.iter(|| LeaseRecord::decode(black_box(&lease_wire), 1)));
     group.bench_function("lease: decode, simd-json", |b| {
         let copy = || lease_wire.to_vec();
         b.iter_batched_ref(copy, |wire| simd_json::serde::from_slice::<LeaseRecord>(wire), BatchSize::SmallInput);

@@ -136,7 +136,7 @@ impl Site {
 impl Worker {
     async fn connect(line: &str) -> Outcome<Worker> {
         let [url, prefix, replicas] = words(line)?;
-        let config = Config { prefix: prefix.into(), lease_ttl: TTL, replicas: replicas.parse()?, ..Config::default() };
+        let config = Config { prefix: prefix.into(), lease_ttl: TTL, replicas: replicas.parse()? };
         let site = Site { env: Env::system(), access: Access::external(url, None, Tls::default())?, config };
         Ok(Worker { store: site.connect().await?, site, fleets: HashMap::new(), planted: Planted::default() })
     }

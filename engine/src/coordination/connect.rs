@@ -153,7 +153,7 @@ impl Connect {
         // The connected server says nothing about another domain. A lone server there refuses three replicas by name.
         let may_be_cluster = server.cluster.is_some() || access.domain().is_some();
         // The members choose the settings of their buckets, so a client that joins them demands none.
-        options.replicas = replicas.unwrap_or(if may_be_cluster && !access.is_join() { 3 } else { 1 });
+        options.replicas = replicas.unwrap_or_else(|| if may_be_cluster && !access.is_join() { 3 } else { 1 });
         let mut store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes());
         if access.is_join() {
             store = store.joining(&options.prefix);

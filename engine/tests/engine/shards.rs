@@ -79,7 +79,13 @@ async fn work(env: Env, ledger: Arc<Mutex<Ledger>>, member: &'static str, shard:
 
 impl Group {
     fn new() -> Group {
-        Group { processes: Processes::new(), ledger: Arc::default(), finishes_in: Duration::ZERO, renews_once: false, ttl: TTL }
+        Group {
+            processes: Processes::new(),
+            ledger: Arc::default(),
+            finishes_in: Duration::ZERO,
+            renews_once: false,
+            ttl: TTL,
+        }
     }
 
     fn env(&self) -> &Env {

@@ -138,7 +138,7 @@ impl Run {
     pub(crate) async fn leases<S: Store>(&self, store: &S, lease_ttl: Duration) -> Result<Leases<S>, OpenError> {
         let prefix = self.prefix.clone();
         let replicas = self.replicas;
-        Leases::open(self.env.clone(), store, &Config { prefix, lease_ttl, replicas, ..Config::default() }).await
+        Leases::open(self.env.clone(), store, &Config { prefix, lease_ttl, replicas }).await
     }
 
     /// Starts an operation at each due time until the run is over, without waiting for earlier ones. Then waits for all of them.

@@ -22,7 +22,10 @@ fn page(env: &Env) -> String {
         ("n1=127.0.0.1 n2=127.0.0.2 n3=127.0.0.3", format!("{members} --api-port {}", free_port())),
         ("time_zone: UTC", format!("time_zone: {zone}")),
         // On a busy machine, the seat can reach n1 by way of another node.
-        ("fencing token 1799179200000004\nfencing token 1799179290000031", "fencing token …\nfencing token …".to_owned()),
+        (
+            "fencing token 1799179200000004\nfencing token 1799179290000031",
+            "fencing token …\nfencing token …".to_owned(),
+        ),
     ];
     changes.into_iter().fold(fs::read_to_string("../docs/tutorial.md").unwrap(), |page, (shown, used)| {
         assert!(page.contains(shown), "the tutorial lacks {shown}");

@@ -50,7 +50,8 @@ impl Raw {
         let base = read_base(&epochs).await.map_err(Unavailable::Client)?;
         let mut connections = Vec::new();
         for node in 0..nodes {
-            connections.push(Mutex::new(RawSeats::connect(&run.env, &target.access, &config.prefix, node, ttl, base).await?));
+            connections
+                .push(Mutex::new(RawSeats::connect(&run.env, &target.access, &config.prefix, node, ttl, base).await?));
         }
         let reader = Engine::open(vec![leases], false).await.map_err(Unavailable::Client)?;
         Ok(Raw(Arc::new(Shared { nodes: connections, released: Default::default(), reader })))

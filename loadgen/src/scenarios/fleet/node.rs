@@ -43,13 +43,7 @@ pub(super) struct Node<S: Store> {
 }
 
 impl<S: Store> Node<S> {
-    pub(super) fn new(
-        ctx: Context,
-        leases: Leases<S>,
-        id: &str,
-        seats: Vec<Resource>,
-        first_beat: Instant,
-    ) -> Node<S> {
+    pub(super) fn new(ctx: Context, leases: Leases<S>, id: &str, seats: Vec<Resource>, first_beat: Instant) -> Node<S> {
         let owner = format!("{id}:{:016x}", ctx.run.env.random());
         let presence = Resource::parse(&format!("node:{id}")).expect("a node's id makes a name");
         let held = Mutex::default();

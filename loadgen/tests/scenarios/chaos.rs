@@ -75,10 +75,11 @@ fn chaos_with_a_dead_leader_and_a_wrong_clock_keeps_histories_leases_and_charges
 }
 
 /// A node with a store of its own works every message too, a message is dropped, and activations change no model.
+/// That store is younger, so its tokens are higher, and `tokens` has no case.
 #[test]
 fn chaos_finds_a_second_holder_a_lost_message_and_a_replaced_company() {
     let found = wrong(&chaos("--faults activate --duration 10s --plant twin,lost,stale").end());
-    for name in ["holder", "tokens", "company", "lost", "outcomes", "repeated", "calls", "spend"] {
+    for name in ["holder", "company", "lost", "outcomes", "repeated", "calls", "spend"] {
         assert!(found.contains(name), "{name}: {found:?}");
     }
 }

@@ -119,10 +119,11 @@ pub struct FaultRates {
     pub wait: Duration,
 }
 
-type Choose = dyn FnMut(&Call<'_>) -> Fault + Send;
+/// A test's function may wait for the broker. Other calls must not block the runtime's threads meanwhile.
+type Choose = futures_util::lock::Mutex<dyn FnMut(&Call<'_>) -> Fault + Send>;
 
 struct Script {
-    choose: Mutex<Box<Choose>>,
+    choose: Mutex<Arc<Choose>>,
     /// For every key, the oldest version seen that is no longer the newest.
     past: Mutex<HashMap<(String, Key), Past>>,
     /// The first index of every filter.
@@ -151,7 +152,7 @@ impl<S: Store> Faulty<S> {
     /// Calls `choose` for the fault of every call to a bucket of `store`. Opening a bucket never fails.
     pub fn new(store: S, env: Env, choose: impl FnMut(&Call<'_>) -> Fault + Send + 'static) -> Faulty<S> {
         let script = Script {
-            choose: Mutex::new(Box::new(choose)),
+            choose: Mutex::new(Arc::new(futures_util::lock::Mutex::new(choose))),
             past: Mutex::default(),
             indexes: Mutex::default(),
             copies: Mutex::default(),
@@ -186,7 +187,7 @@ impl<S: Store> Faulty<S> {
 
     /// Replaces the function that chooses faults.
     pub fn choose(&self, choose: impl FnMut(&Call<'_>) -> Fault + Send + 'static) {
-        *self.script.choose.lock() = Box::new(choose);
+        *self.script.choose.lock() = Arc::new(futures_util::lock::Mutex::new(choose));
     }
 
     /// How many late writes have not arrived yet.
@@ -216,12 +217,13 @@ impl<S: Store> Store for Faulty<S> {
 }
 
 impl<B: Bucket> Faulty<B> {
-    fn fault(&self, verb: Verb, about: &str) -> Fault {
-        self.chosen(&Call { bucket: self.below.name(), verb, about, value: None, named: false })
+    async fn fault(&self, verb: Verb, about: &str) -> Fault {
+        self.chosen(&Call { bucket: self.below.name(), verb, about, value: None, named: false }).await
     }
 
-    fn chosen(&self, call: &Call<'_>) -> Fault {
-        self.script.choose.lock()(call)
+    async fn chosen(&self, call: &Call<'_>) -> Fault {
+        let choose = self.script.choose.lock().clone();
+        choose.lock().await(call)
     }
 
     fn lost(&self, op: &'static str, about: &str) -> Unknown {
@@ -281,7 +283,7 @@ impl<B: Bucket> Faulty<B> {
         filter: &Filter,
         below: impl Future<Output = Result<Index, Unknown>> + Send,
     ) -> Result<Index, Unknown> {
-        let fault = self.fault(Verb::Index, filter.as_str());
+        let fault = self.fault(Verb::Index, filter.as_str()).await;
         let mut index = self.ask(fault, "index", filter.as_str(), below).await?;
         if let Fault::ClockAhead(ahead) = fault {
             index.clock += ahead;
@@ -341,7 +343,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
-        let fault = self.fault(Verb::Read, key.as_str());
+        let fault = self.fault(Verb::Read, key.as_str()).await;
         if fault == Fault::Stale
             && let Some(old) = self.script.old(self.name(), key)
             // An older version is no answer: the caller waits for another member.
@@ -366,7 +368,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
         let named = condition.as_ref().is_some_and(|condition| condition.attempt.is_some());
         let bucket = self.below.name();
         let about = key.as_str();
-        match self.chosen(&Call { bucket, verb: Verb::Put, about, value: carried, named }) {
+        match self.chosen(&Call { bucket, verb: Verb::Put, about, value: carried, named }).await {
             Fault::None => {}
             Fault::DropRequest => return Err(Unknown::in_flight("put", resource(), Cause::Timeout).into()),
             Fault::DropReply => {
@@ -418,7 +420,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        self.ask(self.fault(Verb::Purge, key.as_str()), "purge", key.as_str(), self.below.purge(key, through))
+        self.ask(self.fault(Verb::Purge, key.as_str()).await, "purge", key.as_str(), self.below.purge(key, through))
             .await
             .map_err(|unknown| Unknown { landing: coordproto::answer::Landing::InFlight, ..unknown })
     }
@@ -426,7 +428,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
     async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
         let about = filter.as_str();
         let purge = self.below.purge_all(filter, through);
-        let purged = self.ask(self.fault(Verb::Purge, about), "purge", about, purge).await;
+        let purged = self.ask(self.fault(Verb::Purge, about).await, "purge", about, purge).await;
         purged.map_err(|unknown| unknown.after(coordproto::answer::Landing::InFlight))
     }
 
@@ -443,14 +445,14 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<FaultyPass<B::KeyScan>, Unknown> {
-        let fault = self.fault(Verb::KeyScan, filter.as_str());
+        let fault = self.fault(Verb::KeyScan, filter.as_str()).await;
         let below = self.ask(fault, "pass", filter.as_str(), self.below.pass(filter, values, by)).await?;
         Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
     }
 
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
         let about = names.join(" ");
-        let fault = self.fault(Verb::Copy, &about);
+        let fault = self.fault(Verb::Copy, &about).await;
         let copy = self.ask(fault, "copy", &about, self.below.copy(names, by)).await?;
         let mut first = self.script.copies.lock();
         let first = first.entry(self.named(&about)).or_insert_with(|| copy.clone());
@@ -468,7 +470,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
-        let fault = self.fault(Verb::Drain, "");
+        let fault = self.fault(Verb::Drain, "").await;
         match fault {
             Fault::Silent(_) => {
                 self.script.env.sleep_until(by).await;
@@ -500,15 +502,15 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
-        self.ask(self.fault(Verb::StreamState, ""), "standing", "", self.below.standing(by)).await
+        self.ask(self.fault(Verb::StreamState, "").await, "standing", "", self.below.standing(by)).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
-        self.ask(self.fault(Verb::StreamState, ""), "term", "", self.below.term(by)).await
+        self.ask(self.fault(Verb::StreamState, "").await, "term", "", self.below.term(by)).await
     }
 
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
-        let fault = self.fault(Verb::StreamState, "");
+        let fault = self.fault(Verb::StreamState, "").await;
         let head = self.ask(fault, "head", "", self.below.head(by)).await?;
         let mut first = self.script.heads.lock();
         let first = first.entry(self.named("")).or_insert_with(|| head.clone());
@@ -516,17 +518,17 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
-        let fault = self.fault(Verb::Drain, filter.as_str());
+        let fault = self.fault(Verb::Drain, filter.as_str()).await;
         Ok(spoiled(self.ask(fault, "tail", filter.as_str(), self.below.tail(filter, after, most, by)).await?, fault))
     }
 
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
-        let fault = self.fault(Verb::Drain, ">");
+        let fault = self.fault(Verb::Drain, ">").await;
         Ok(spoiled(self.ask(fault, "tail", ">", self.below.page_after(after, most, by)).await?, fault))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
-        let fault = self.fault(Verb::Ask, name);
+        let fault = self.fault(Verb::Ask, name).await;
         match fault {
             Fault::DropRequest => {}
             Fault::DropReply => drop(self.below.ask(name, message, by).await),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing};
 use coordproto::key::{Filter, Key};
-use coordproto::slot::{Age, RemovedBy, Retention, SECRETS, SLOTS, Slot};
+use coordproto::slot::{Age, EPOCHS, RemovedBy, Retention, SECRETS, SLOTS, Slot};
 use engine::store::counting::Counting;
 use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::store::sweep::{Swept, coordination_markers, sweep};
@@ -271,7 +271,8 @@ pub async fn every_slot_that_keeps_markers_is_swept<S: Store>(t: Fixture<S>) {
     const AGED: Slot = Slot { name: "aged", age: Age::LeaseTtl, ..LOCAL };
     let store = faulty(&t);
     let (mut opened, mut all) = (Vec::new(), vec![&DARK, &LOCAL, &KEPT, &AGED]);
-    all.extend(SLOTS);
+    // `epochs` takes no key of a class.
+    all.extend(SLOTS.into_iter().filter(|slot| slot.name != EPOCHS.name));
     for slot in all {
         let bucket = open(&t, &store, slot).await;
         removed(&bucket, ["seat:a", "seat:b"]).await;

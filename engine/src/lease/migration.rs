@@ -38,6 +38,9 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How many records are created at once.
 const WRITES_AT_ONCE: usize = 64;
 
+/// A user without a right gets no reply, so an error names the request's subject after these words.
+const NEEDS_RIGHT: &str = "upgrade, which needs to publish to";
+
 /// A live lease of an earlier release.
 struct OlderLease {
     lease: String,
@@ -133,7 +136,9 @@ impl<B: Bucket> LeasesInner<B> {
         let counters = format!("{}.>", subject_of_epochs(epochs.name()));
         // A member's check for lost records can account only for a purge that names a sequence.
         let through = epochs.barrier(epochs.deadline()).await?.revision;
-        jetstream.purge(&stream_of(epochs.name()), &counters, Some(through), self.env.now() + LIST_WITHIN).await?;
+        let stream = stream_of(epochs.name());
+        let purged = jetstream.purge(&stream, &counters, Some(through), self.env.now() + LIST_WITHIN).await;
+        purged.map_err(|unknown| unknown.during(NEEDS_RIGHT, format!("$JS.API.STREAM.PURGE.{stream}")))?;
         Ok(())
     }
 }
@@ -145,11 +150,8 @@ async fn set_subject(jetstream: &Jetstream, bucket: &str, subject: String) -> Re
     let mut config = info.config().map_err(|garbage| Unknown::settled("upgrade", bucket, garbage.into()))?;
     if config.subjects != [subject.as_str()] {
         config.subjects = vec![subject];
-        // A user without this right gets no reply, so the error names it.
         let updated = jetstream.update_stream(&config, jetstream.deadline()).await;
-        updated.map_err(|unknown| {
-            unknown.during("upgrade, which needs to publish to", format!("$JS.API.STREAM.UPDATE.{stream}"))
-        })?;
+        updated.map_err(|unknown| unknown.during(NEEDS_RIGHT, format!("$JS.API.STREAM.UPDATE.{stream}")))?;
         tracing::info!(bucket, "bucket_closed_for_older_releases");
     }
     Ok(())
@@ -235,6 +237,12 @@ pub(crate) async fn retire_older_group(
     let bucket_of = |slot| own_bucket(prefix, "group", group, slot);
     let Some(leases) = store.open_existing(&bucket_of(&LEASES)).await? else { return Ok(None) };
     let epochs = bucket_of(&EPOCHS);
+    // No group has a base, so these buckets are those of a fleet with such a prefix.
+    if let Some(epochs) = store.open_existing(&epochs).await?
+        && epochs.get(&token_base::key(&LEASES)).await?.is_some()
+    {
+        return Ok(None);
+    }
     set_subject(jetstream, &epochs, subject_of_epochs(&epochs)).await?;
     let ttl = super::lease_ttl_of(&leases).unwrap_or_default();
     let buckets = LeaseBuckets { duties: leases.clone(), epochs: leases.clone(), leases };
@@ -242,7 +250,12 @@ pub(crate) async fn retire_older_group(
         return Ok(Some(older.owner));
     }
     // `leases` goes last, because only it makes the next process look.
-    store.delete(&bucket_of(&DUTIES)).await?;
-    store.delete(&bucket_of(&LEASES)).await?;
+    for bucket in [bucket_of(&DUTIES), bucket_of(&LEASES)] {
+        // The group needs no deletion, and its user may lack that right.
+        if let Err(unknown) = store.delete(&bucket).await {
+            tracing::warn!(bucket, %unknown, "older_bucket_not_deleted");
+            break;
+        }
+    }
     Ok(None)
 }

@@ -50,6 +50,20 @@ async fn leases_only_opens_only_the_buckets_in_use() {
 }
 
 #[tokio::test]
+async fn group_spares_a_fleet_whose_buckets_are_named_like_those_of_an_older_group() {
+    let broker = broker().await;
+    let connect = |prefix| connect_to(broker.access().clone()).prefix(prefix).leases_only();
+    let other_fleet = connect("acme-group-eu").await.unwrap();
+    let lock = other_fleet.wait_for("lock:report", Duration::from_secs(60)).await.unwrap();
+    let fleet = connect("acme").await.unwrap();
+    let streams_before = streams(&broker).await;
+    let mut shards = fleet.shards("eu", 0..1).await.unwrap();
+    drop(shards.next().await);
+    assert_eq!(streams(&broker).await, streams_before);
+    assert!(lock.release().await.unwrap());
+}
+
+#[tokio::test]
 async fn metrics_count_the_shards_and_the_charges_of_a_program() {
     let broker = broker().await;
     let program = connect_to(broker.access().clone()).leases_only().await.unwrap();

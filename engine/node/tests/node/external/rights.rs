@@ -44,3 +44,18 @@ async fn restricted_user_upgrades_the_store_and_hands_shards_over_without_a_refu
     let log = fs::read_to_string(&server.log).unwrap();
     assert!(!log.contains("Violation"), "{log}");
 }
+
+#[tokio::test]
+async fn user_who_may_delete_no_stream_gets_the_shards_of_an_older_group() {
+    let dir = tempfile::tempdir().unwrap();
+    let user = r#"{ user: ann, password: hush, permissions: { publish: { deny: "$JS.API.STREAM.DELETE.>" } } }"#;
+    let settings = format!("{JETSTREAM}\nno_auth_user: ann\nauthorization {{ timeout: 60, users: [{user}] }}");
+    let server = Server::start(dir.path(), "nats", &settings).await;
+    let link = connect(None, std::slice::from_ref(&server.url)).await;
+    let older = StreamConfig::bucket("crewlet-group-orders_leases", Duration::from_secs(45), Storage::File, 1);
+    link.create_stream(&older, link.deadline()).await.unwrap();
+
+    let store = engine::connect(&server.url).leases_only().await.unwrap();
+    program::Member::holding_all(store.shards(GROUP, SHARDS).await.unwrap()).await;
+    server.logged("Publish Violation").await;
+}

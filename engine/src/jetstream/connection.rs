@@ -120,6 +120,8 @@ struct Inner {
     restarts: AtomicU64,
     /// The revisions that a stream lost in a reset. The stream assigns them again.
     lost: Mutex<HashMap<Box<str>, Range<u64>>>,
+    /// Ends the attempts to reconnect when it is dropped.
+    _in_use: Arc<()>,
     _replies: Task<()>,
     _wheel: Task<()>,
     _mover: Task<()>,
@@ -175,12 +177,20 @@ impl Jetstream {
         let heard = desk_of_client.clone();
         let moved = desk_of_client.clone();
         let spread = env.clone();
+        let in_use = Arc::new(());
+        let handles = Arc::downgrade(&in_use);
+        let is_dropped = move || handles.strong_count() == 0;
+        let stops_dialling = is_dropped.clone();
         let client_name = Arc::<str>::from(&*options.name);
         let plain = base.name(&options.name).ping_interval(PING).connection_timeout(ATTEMPT);
         let base = plain
             .clone()
             .max_reconnects(None)
             .reconnect_delay_callback(move |_| {
+                // While the library reconnects, it does not notice that its client was dropped.
+                if stops_dialling() {
+                    return Duration::MAX;
+                }
                 // During a move, requests wait for the connection.
                 let is_move = moved.get().is_some_and(|desk| desk.moves.holds(Held::Requests));
                 spread.jitter(if is_move { MOVE_SPREAD } else { SPREAD })
@@ -190,7 +200,8 @@ impl Jetstream {
                 let client = client_name.clone();
                 async move { hear(desk.as_deref(), &client, &event) }
             });
-        let (base, refusals) = if roams { (roaming::in_turn(base, &env), addresses.len()) } else { (base, 1) };
+        let (base, refusals) =
+            if roams { (roaming::in_turn(base, &env, is_dropped), addresses.len()) } else { (base, 1) };
         let client = first_connection(&env, &addresses, base, &options, urls, refusals).await?;
         // Every request and reply contains this id. The system's randomness makes it unique to this connection.
         let own = RandomState::new().hash_one(client.server_info().client_id) >> 16;
@@ -225,6 +236,7 @@ impl Jetstream {
             marks: Mutex::default(),
             restarts: AtomicU64::new(0),
             lost: Mutex::default(),
+            _in_use: in_use,
             _replies: tasks::spawn(async move { reader.take_replies(replies).await }),
             _wheel: tasks::spawn(async move { wheel.turn_wheel().await }),
             _mover: tasks::spawn(mover.run()),

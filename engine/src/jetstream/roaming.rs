@@ -22,13 +22,17 @@ const SLOWDOWN_MAX: usize = 8;
 const MEMBERS_MIN: usize = 3;
 
 /// Dials the members in turn, from a random one. The library would prefer the one that it has just left.
-pub(super) fn in_turn(options: ConnectOptions, env: &Env) -> ConnectOptions {
+pub(super) fn in_turn(
+    options: ConnectOptions,
+    env: &Env,
+    is_dropped: impl Fn() -> bool + Send + Sync + 'static,
+) -> ConnectOptions {
     let dials = Mutex::new(Dials { next: env.random() as usize, ..Dials::default() });
     let env = env.clone();
     options.reconnect_to_server_callback(move |pool, greeting| {
         let dial = |(index, wait): (usize, Duration)| ReconnectToServer {
             addr: pool[index].addr.clone(),
-            delay: Some(env.jitter(wait)),
+            delay: Some(if is_dropped() { Duration::MAX } else { env.jitter(wait) }),
         };
         std::future::ready(dials.lock().choose(pool.len(), greeting).map(dial))
     })

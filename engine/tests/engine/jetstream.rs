@@ -14,6 +14,7 @@ use engine::jetstream::{Jetstream, Kind, Meter, Options, Tombstone, Values, Writ
 use engine::tasks;
 use futures_util::{FutureExt, StreamExt};
 use kit::Wait;
+use tokio::net::{TcpListener, TcpStream};
 
 const STREAM: &str = "KV_t";
 
@@ -308,6 +309,36 @@ async fn a_lost_connection_ends_what_is_under_way_and_comes_back() {
     link.wait_for(|link| link.up).await.unwrap();
     until(&js, async || last(&js, "fresh").await == Ok(None)).await;
     stored(put(&js, "fresh", Write::at(0), "v").await);
+}
+
+#[tokio::test]
+async fn connection_that_is_dropped_during_an_outage_stops_dialling() {
+    let env = Env::system();
+    let server = server().await;
+    let broker: async_nats::ServerAddr = server.0.access().urls()[0].parse().unwrap();
+    let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let urls = [format!("nats://{}", relay.local_addr().unwrap())];
+    let forward_one = async {
+        let (mut client, _) = relay.accept().await.unwrap();
+        let mut broker = TcpStream::connect((broker.host(), broker.port())).await.unwrap();
+        tokio::io::copy_bidirectional(&mut client, &mut broker).await
+    };
+    let options = server.options().await;
+    let connect = Box::pin(Jetstream::connect(env.clone(), &urls, options, Options::named("test")));
+    // The end of the forwarding closes the connection.
+    let jetstream = tokio::select! {
+        connected = connect => connected.unwrap(),
+        ended = forward_one => panic!("{ended:?}"),
+    };
+    drop(relay.accept().await.unwrap());
+    drop(jetstream);
+
+    // A connection in use dials at least twice a second. One dial may have been planned before the drop.
+    let mut dials = 0;
+    while dials < 2 && env.within(env.now() + Duration::from_secs(2), relay.accept()).await.is_ok() {
+        dials += 1;
+    }
+    assert!(dials < 2);
 }
 
 #[tokio::test]

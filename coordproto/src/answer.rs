@@ -159,7 +159,7 @@ impl fmt::Display for Cause {
             Cause::Contended { rounds } => write!(f, "contended for {rounds} rounds"),
             Cause::TooLarge(what) => write!(f, "more than the broker takes: {what}"),
             Cause::BucketLost(bucket) => {
-                write!(f, "the brokers have lost the bucket {bucket} with its records. Connect again to create it")
+                write!(f, "the brokers have lost the bucket {bucket} with its records. A new process creates it again")
             }
             Cause::LaterProtocol(protocol) => {
                 write!(f, "the store has the later lease protocol {protocol}. Upgrade this program")

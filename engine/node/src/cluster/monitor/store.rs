@@ -84,9 +84,6 @@ impl Watch {
         }
         let is_present = *present.borrow();
         self.was_present |= is_present;
-        if self.was_present && !is_present {
-            round.found(Kind::NoQuorum, "", AN_ELECTION, "the brokers do not store the node's presence");
-        }
         // Busy brokers drop these reads first. A write tells them from brokers without a quorum.
         let write = OptionFuture::from(self.has_failed.then(|| Box::pin(write_to_leases(plane))));
         let (looked, written) = join(self.look_at_fleet(options, plane, pulse, round), write).await;
@@ -117,6 +114,10 @@ impl Watch {
             }
             self.roles.unknown();
             round.unknown(unknown);
+        }
+        // The first finding gives the fault its detail, and a failed read names a cause, such as a lost bucket.
+        if self.was_present && !is_present {
+            round.found(Kind::NoQuorum, "", AN_ELECTION, "the brokers do not store the node's presence");
         }
         let has_integrations = runtime.current().is_some_and(|applied| !applied.company.integrations.is_empty());
         self.roles.raise(has_integrations, &options.faults);

@@ -1,4 +1,4 @@
-//! Accounts with limits, and buckets with a size.
+//! Accounts with limits, and buckets that are full or gone.
 
 use std::path::Path;
 
@@ -126,4 +126,20 @@ async fn full_bucket_refuses_a_message_and_keeps_every_record() {
     assert_eq!(kept.unwrap().value, "kept");
     let records = link.info("KV_crewlet_inbox", None, link.deadline()).await.unwrap().unwrap().messages;
     assert!(records > accepted, "{records} records for {accepted} messages");
+}
+
+#[tokio::test]
+async fn deleted_bucket_is_named_in_the_fault_also_after_the_presence_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Server::start(dir.path(), "nats", JETSTREAM).await;
+    let mut fleet = client_of(dir.path(), &server.url, json!({}));
+    fleet.files[0]["coordination"] = json!({"lease_ttl_seconds": 9});
+    let node = serving(&fleet, &[]).await;
+    let link = connect(None, std::slice::from_ref(&server.url)).await;
+    assert!(link.delete_stream("KV_crewlet_leases", link.deadline()).await.unwrap());
+
+    let is_lost = |fault: &&Value| fault["kind"] == "no_quorum";
+    let detail = |health: &Value| Some(health["faults"].as_array()?.iter().find(is_lost)?["detail"].to_string());
+    let health = node.until("it is named", SOON, |health| detail(health).is_some()).await;
+    assert!(detail(&health).unwrap().contains("lost the bucket crewlet_leases"), "{health}");
 }

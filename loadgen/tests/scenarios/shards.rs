@@ -20,3 +20,14 @@ fn each_change_moves_one_share_and_a_kill_takes_the_ttl() {
     assert!((Some(1)..steps[0]["balanced_ns"].as_u64()).contains(&steps[0]["granting_ns"].as_u64()), "{}", steps[0]);
     assert!(ended.stdout.contains("kill: "), "{}", ended.stdout);
 }
+
+#[test]
+fn death_of_the_leading_broker_moves_no_shard() {
+    let ended = Running::scenario("shards", "--shards 12 --handles 2 --ttl 30s --brokers 3").end();
+    assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
+    let report = ended.report();
+    no_anomaly(&report);
+    let steps = report["params"]["figures"]["steps"].as_array().unwrap();
+    let death = steps.iter().find(|step| step["change"] == "broker_death").expect("the run kills a broker");
+    assert_eq!(death["grants"], death["lost"], "{death}");
+}

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use coordproto::slot::DUTIES;
 use engine::env::Instant;
 use engine::store::nats::Nats;
 use futures_util::future::join_all;
@@ -172,7 +173,7 @@ impl Sharing {
         let Some((members, system)) = target.members().filter(|(members, _)| members.len() > 1) else {
             return Ok(false);
         };
-        let stream = format!("KV_{}-group-{GROUP}_leases", group.prefix);
+        let stream = format!("KV_{}_{}", group.prefix, DUTIES.name);
         let leader = Members::connect(&run.env, system).await?.leader(members.len(), &stream).await;
         let Some(member) = members.iter().find(|member| Some(member.name()) == leader.as_deref()) else {
             return Err(Unavailable::Client(format!("no broker says that it leads {stream}")));

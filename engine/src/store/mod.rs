@@ -425,7 +425,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     fn notes(&self) -> &Notes;
 
     /// A key's newest version: a value, a removal marker, or `None`. It comes from the stream's leader, and is never older than
-    /// a version that this process has seen.
+    /// a version that this process has seen, unless the store has lost that one.
     fn read(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
         async move { Ok(self.find(key, by).await?.map(|last| last.version)) }
     }

@@ -38,7 +38,7 @@ use crate::env::{Env, Instant};
 const NOTED_KEYS_MAX: usize = 1 << 14;
 
 /// How long a note is worth keeping: longer than a deposed leader answers.
-const NOTE_LIFETIME: Duration = Duration::from_secs(60);
+pub(super) const NOTE_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The bits of a process's name in an [`AttemptId`].
 const WRITER_BITS: u32 = 40;
@@ -220,6 +220,19 @@ impl Notes {
     /// The newest revision recorded for a key, 0 for none.
     pub(crate) fn revision(&self, key: &Key) -> u64 {
         self.noted(key).map_or(0, |noted| noted.revision)
+    }
+
+    /// Whether the key's revision was last seen so long ago that every leader without it has stepped down.
+    pub(super) fn is_old(&self, key: &Key, now: Instant) -> bool {
+        self.noted(key).is_some_and(|noted| noted.age(now.since(self.opened)) >= NOTE_LIFETIME)
+    }
+
+    /// Forgets a revision that the store has lost. A later one stays.
+    pub(super) fn forget(&self, key: &Key, lost: u64) {
+        let mut revisions = self.revisions.lock();
+        if revisions.get(&hash(key)).is_some_and(|noted| noted.revision == lost) {
+            revisions.remove(&hash(key));
+        }
     }
 
     /// Whether a record that was seen may be gone: it has expired since, or this process purged it.

@@ -311,6 +311,9 @@ pub(crate) async fn write_over<B: Bucket>(
 ///
 /// A deposed leader still answers, with an old version or with none. So this reads again while the reply is older than revision
 /// `known`, or than one that this process has seen. If the key is known to have had a record, replicas must confirm its absence.
+///
+/// The store may also have lost the version that this process has seen, and no write shows that once others have used its
+/// revision again. So if it was seen long ago, a quorum decides about an older reply.
 pub(super) async fn read_newest<B: Bucket>(
     bucket: &B,
     key: &Key,
@@ -322,8 +325,10 @@ pub(super) async fn read_newest<B: Bucket>(
     let mut restarts = notes.restarts();
     for waits in 0.. {
         let still_known = if bucket.may_be_lost(known) { 0 } else { known };
-        let at_least = still_known.max(notes.revision(key));
-        let last = bucket.last(key, at_least, by).await;
+        let seen = notes.revision(key);
+        let at_least = still_known.max(seen);
+        let is_seen_long_ago = seen > still_known && notes.is_old(key, env.now());
+        let last = bucket.last(key, if is_seen_long_ago { still_known } else { at_least }, by).await;
         // If the store went back to an older copy meanwhile, `at_least` no longer applies, and may have caused the error.
         let went_back = bucket.notes().restarts() != std::mem::replace(&mut restarts, notes.restarts());
         if last.is_err() && went_back {
@@ -341,6 +346,13 @@ pub(super) async fn read_newest<B: Bucket>(
             Some(last) if env.now() >= by => {
                 let cause = Cause::Stale { answered: last.version.revision, known: at_least };
                 return Err(Unknown::settled("read", key.as_str(), cause));
+            }
+            Some(_) if is_seen_long_ago => {
+                let current = Box::pin(revision_by_quorum(bucket, key, by)).await?.unwrap_or(0);
+                if current < seen {
+                    notes.forget(key, seen);
+                }
+                known = still_known.max(current);
             }
             Some(_) => {}
             None if at_least == 0 => return Ok(None),
@@ -377,13 +389,18 @@ pub(super) async fn read_newest_by_quorum<B: Bucket>(
     key: &Key,
     by: Instant,
 ) -> Result<Option<Last>, Unknown> {
-    let barrier = bucket.barrier(by).await?;
-    let on_replicas = bucket.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
-    match on_replicas.into_iter().find(|(found, _)| found == key) {
+    match revision_by_quorum(bucket, key, by).await? {
         // Only the leader's reply names the writer.
-        Some((_, version)) => read_newest(bucket, key, version.revision, by).await,
+        Some(revision) => read_newest(bucket, key, revision, by).await,
         None => Ok(None),
     }
+}
+
+/// The key's revision on a replica that has a new barrier. `None` if it has no version.
+async fn revision_by_quorum<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<u64>, Unknown> {
+    let barrier = bucket.barrier(by).await?;
+    let on_replicas = bucket.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
+    Ok(on_replicas.into_iter().find(|(found, _)| found == key).map(|(_, version)| version.revision))
 }
 
 /// Waits before the next step of a contended write: 1 ms, doubling with `waits` to 256 ms, with jitter. Each of the `rivals`
@@ -398,6 +415,7 @@ pub(crate) async fn back_off(env: &Env, waits: u32, rivals: usize) {
 mod tests {
     use super::super::faulty::{Fault, Verb};
     use super::super::modify::{Begin, Step, modify};
+    use super::super::notes::NOTE_LIFETIME;
     use super::super::scripted::{Scripted, unknown};
     use super::*;
 
@@ -522,6 +540,25 @@ mod tests {
             b.befalls(Verb::Read, [fault]);
             let found = b.faulty.get(&b.key).await.unwrap().expect("it stands there");
             assert_eq!(found.value.as_deref(), Some(&b"2"[..]), "{fault:?}");
+
+            b.raw.env().sleep(NOTE_LIFETIME).await;
+            b.befalls(Verb::Read, [fault, fault]);
+            let found = b.faulty.get(&b.key).await.unwrap().expect("it stands there");
+            assert_eq!(found.value.as_deref(), Some(&b"2"[..]), "{fault:?} after a long time");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn key_is_read_again_after_an_unnoticed_loss_of_its_last_write() {
+        let b = Scripted::new().await;
+        let env = b.raw.env();
+        let kept = b.put(value("0")).await;
+        b.faulty.notes().saw(&b.key, kept + 1, env.now());
+        // Another writer uses the lost revision again.
+        b.raw.barrier(b.raw.deadline()).await.unwrap();
+        assert!(matches!(b.faulty.get(&b.key).await.unwrap_err().cause, Cause::Stale { .. }));
+
+        env.sleep(NOTE_LIFETIME).await;
+        assert_eq!(b.faulty.get(&b.key).await.unwrap().unwrap().revision, kept);
     }
 }

@@ -43,7 +43,7 @@ impl Raw {
         lease_ttl: Duration,
     ) -> Result<Raw, Unavailable> {
         let prefix = run.bucket("raw").name;
-        let config = Config { prefix, lease_ttl, replicas: run.replicas, ..Config::default() };
+        let config = Config { prefix, lease_ttl, replicas: run.replicas };
         let leases = lease::Leases::open(run.env.clone(), store, &config).await?;
         let ttl = leases.lease_ttl();
         let epochs = store.open(&BucketSpec::of(&EPOCHS, &config.prefix, ttl, run.replicas)).await?;

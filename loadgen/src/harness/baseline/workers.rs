@@ -122,13 +122,14 @@ impl Worker {
         }
     }
 
-    /// Repeats scans: creates a consumer, reads until nothing is pending, and deletes the consumer. Nothing writes meanwhile, so
-    /// each scan must deliver all `keys`.
+    /// Repeats scans: creates a consumer, reads until nothing is pending, and deletes the consumer. Only a scan that delivers
+    /// all `keys` is measured. The bucket is new, so the consumer can be placed on a replica that does not have them yet.
     pub(super) async fn scans(mut self, filter: String, keys: u64) -> Result<Samples, BaselineError> {
         const CREATE: u32 = 0;
         const DELETE: u32 = 1;
         let client = &mut self.client;
         let stream = &self.stream;
+        let mut most_delivered = None;
         while self.env.now() < self.until {
             let began = self.env.now();
             let name = format!("s{:016x}", self.env.random());
@@ -165,12 +166,17 @@ impl Worker {
                 _ => Err(message.unexpected()),
             };
             client.reply(DELETE, deleted).await?;
-            if delivered != keys {
-                return Err(BaselineError::Unexpected(format!("{delivered} of {keys} keys")));
+            most_delivered = most_delivered.max(Some(delivered));
+            if delivered == keys {
+                self.answers.record([began, self.env.now()], Outcome::Ok, 2);
             }
-            self.answers.record([began, self.env.now()], Outcome::Ok, 2);
         }
-        Ok(self.answers.latency)
+        match most_delivered {
+            Some(delivered) if delivered != keys => {
+                Err(BaselineError::Unexpected(format!("{delivered} of {keys} keys")))
+            }
+            Some(_) | None => Ok(self.answers.latency),
+        }
     }
 
     /// Repeats charges: reads the records of a company and a seat at once, then adds one to each, the company first. Only the

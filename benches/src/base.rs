@@ -155,9 +155,9 @@ impl Layout {
         Layout::of(&std::env::current_exe().map_err(|error| format!("this program's own path: {error}"))?)
     }
 
-    /// The layout of a program at `TARGET/PROFILE/deps/NAME`.
+    /// The layout of a program at `TARGET/PROFILE/build/PACKAGE/HASH/out/NAME`.
     fn of(gate: &Path) -> Result<Layout, String> {
-        let built = gate.parent().filter(|deps| deps.ends_with("deps")).and_then(Path::parent);
+        let built = gate.ancestors().nth(4).filter(|build| build.ends_with("build")).and_then(Path::parent);
         let found = built.and_then(|built| Some((built.parent()?, built.file_name()?.to_str()?)));
         let (target, directory) =
             found.ok_or_else(|| format!("{} is outside cargo's target directory", gate.display()))?;
@@ -267,8 +267,8 @@ mod tests {
     #[test]
     fn build_follows_the_profile_and_the_packages_of_the_gate() {
         let layout = |profile: &str| Ok(Layout { target: "/t".into(), profile: profile.to_owned() });
-        assert_eq!(Layout::of(Path::new("/t/debug/deps/gate-1")), layout("dev"));
-        assert_eq!(Layout::of(Path::new("/t/release/deps/gate-1")), layout("release"));
+        assert_eq!(Layout::of(Path::new("/t/debug/build/benches/1/out/gate-1")), layout("dev"));
+        assert_eq!(Layout::of(Path::new("/t/release/build/benches/1/out/gate-1")), layout("release"));
         assert!(Layout::of(Path::new("/usr/local/bin/gate")).is_err());
         assert_eq!(selection("cargo\0bench\0-p\0benches\0"), "--package=benches");
         assert_eq!(selection("cargo\0bench\0--profile\0dev\0"), "--workspace");

@@ -3,8 +3,6 @@
 //! A case is a generic async function over a [`Fixture`]. The contract binary runs every case as its own test: on the
 //! in-memory store, on one that refuses stored writes, on simulated brokers, on one broker and on three.
 
-#![expect(clippy::unwrap_used, reason = "a case that meets an error ends with it")]
-
 mod bench;
 mod brokers;
 pub mod cases;

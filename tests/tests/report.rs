@@ -1,8 +1,6 @@
 //! `report.json` against its published schema. The generator's output matches `docs/report.schema.json`, and the schema
 //! rejects what it does not define.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::path::Path;
 use std::time::Duration;
 

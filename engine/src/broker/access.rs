@@ -161,9 +161,7 @@ impl Access {
             let tls = self.tls.clone();
             options = tasks::blocking(move || super::pem::for_client(options, &tls)).await?;
         }
-        // Require TLS, so that a server without it cannot pass unchecked. Servers that a cluster announces have no scheme.
-        let needs_tls = self.tls != Tls::default() || self.urls.iter().all(|url| url.starts_with("tls://"));
-        Ok(if needs_tls { options.require_tls(true) } else { options })
+        Ok(options)
     }
 }
 

@@ -74,6 +74,7 @@ pub use secret::Secret;
 pub use server_file::Joining;
 pub use survivor::Survivor;
 pub use system::System;
+pub use trust::crypto_provider;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]

@@ -21,14 +21,15 @@ use crate::input;
 pub(super) fn for_client(mut options: ConnectOptions, tls: &Tls) -> Result<ConnectOptions, AccessError> {
     if let Some(ca) = &tls.ca {
         check::<CertificateDer<'static>>("authority file", ca, "certificate")?;
-        options = options.add_root_certificates(ca.clone());
+        // Servers announce each other by IP address. Only an authority that the user has named may vouch for one.
+        options = options.add_root_certificates(ca.clone()).verify_discovered_servers_by_ip();
     }
     if let Some(ClientCertificate { certificate, key }) = &tls.client {
         check::<CertificateDer<'static>>("client certificate", certificate, "certificate")?;
         check::<PrivateKeyDer<'static>>("client key", key, "unencrypted key")?;
         options = options.add_client_certificate(certificate.clone(), key.clone());
     }
-    Ok(options)
+    Ok(options.require_tls(true))
 }
 
 /// Checks the files of the routes. With `uses_copies`, it replaces each by a copy in the server's private directory.

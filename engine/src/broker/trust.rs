@@ -6,8 +6,18 @@ use std::sync::Arc;
 
 use async_nats::ConnectOptions;
 use async_nats::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use async_nats::rustls::crypto::CryptoProvider;
 use async_nats::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use async_nats::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme, crypto};
+use async_nats::rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
+
+/// The cryptography of all TLS connections.
+#[expect(
+    deprecated,
+    reason = "beside a second provider, rustls has no default, and panics in programs that rely on one"
+)]
+pub fn crypto_provider() -> CryptoProvider {
+    async_nats::rustls::crypto::ring::default_provider()
+}
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Trust {
@@ -20,10 +30,12 @@ pub(super) enum Trust {
 
 impl Trust {
     pub(super) fn apply(&self, options: ConnectOptions) -> ConnectOptions {
-        let builder = ClientConfig::builder_with_provider(crypto::ring::default_provider().into());
+        let builder = ClientConfig::builder_with_provider(crypto_provider().into());
         let builder = builder.with_safe_default_protocol_versions().expect("ring supports the default versions");
         let (options, builder) = match self {
-            Trust::Members(cas) => (options, builder.with_root_certificates(super::join::roots(cas))),
+            Trust::Members(cas) => {
+                (options.verify_discovered_servers_by_ip(), builder.with_root_certificates(super::join::roots(cas)))
+            }
             Trust::OwnServer => (
                 options.ignore_discovered_servers(),
                 builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)),
@@ -76,7 +88,7 @@ impl ServerCertVerifier for AnyCertificate {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        let usual = crypto::ring::default_provider().signature_verification_algorithms.supported_schemes();
+        let usual = crypto_provider().signature_verification_algorithms.supported_schemes();
         [usual, vec![SignatureScheme::ECDSA_NISTP521_SHA512]].concat()
     }
 }

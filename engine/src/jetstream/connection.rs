@@ -219,11 +219,11 @@ impl Jetstream {
         })?;
         let reader = desk.clone();
         let wheel = desk.clone();
-        let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain.clone() };
+        let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain };
         let flow = Flow::new(env.clone());
         Ok(Jetstream(Arc::new(Inner {
             _roamer: roams
-                .then(|| tasks::spawn(roaming::run(env.clone(), client.clone(), plain, flow.stalled.clone()))),
+                .then(|| tasks::spawn(roaming::run(env.clone(), client.clone(), addresses, flow.stalled.clone()))),
             domain_api: domain.map(|domain| format!("$JS.{domain}.API.").into()),
             bursts: Bursts::on_wall_clock(env.clone()),
             flow,
@@ -444,7 +444,7 @@ async fn first_connection(
 fn is_refusal(error: &async_nats::ConnectError) -> bool {
     use AlertDescription::{BadCertificate, CertificateExpired, CertificateRequired, UnknownCA};
     use ConnectErrorKind::{Authentication, AuthorizationViolation, Tls};
-    // The library reports a failed handshake as an I/O error.
+    // The library reports most failed handshakes as I/O errors.
     let handshake =
         error.source().and_then(|source| source.downcast_ref::<std::io::Error>()?.get_ref()?.downcast_ref());
     matches!(error.kind(), Authentication | AuthorizationViolation | Tls)

@@ -5,12 +5,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_nats::{Client, ConnectOptions, ReconnectToServer, Server, ServerInfo};
+use async_nats::{Client, ConnectOptions, ReconnectToServer, ServerAddr, ServerInfo};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::connection::SPREAD;
-use crate::backoff::Backoff;
 use crate::env::Env;
 
 /// How long all writes to a bucket fail before a client leaves its member. An election takes up to 9 s.
@@ -19,7 +18,8 @@ pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// The wait grows with each round in which all members failed, up to this factor. A revoked pool fails for ever.
 const SLOWDOWN_MAX: usize = 8;
 
-const MEMBERS_MIN: usize = 3;
+/// The library has no event for an announcement. Looking at the last one sends nothing.
+const REMEMBER_EVERY: Duration = Duration::from_secs(1);
 
 /// Dials the members in turn, from a random one. The library would prefer the one that it has just left.
 pub(super) fn in_turn(
@@ -59,28 +59,25 @@ impl Dials {
     }
 }
 
-/// Runs beside a connection. `options` are its credentials and TLS settings, without its callbacks.
-pub(super) async fn run(env: Env, client: Client, options: ConnectOptions, stalled: Arc<Notify>) {
-    tokio::join!(learn_members(&env, &client, options), leave_stalled(&env, &client, &stalled));
+/// Runs beside a connection that was opened with the addresses `members`.
+pub(super) async fn run(env: Env, client: Client, members: Vec<ServerAddr>, stalled: Arc<Notify>) {
+    tokio::join!(remember_members(&env, &client, members), leave_stalled(&env, &client, &stalled));
 }
 
-/// The library learns addresses only from a greeting, and a member that has just started names no others yet.
-async fn learn_members(env: &Env, client: &Client, options: ConnectOptions) {
-    let addresses = |pool: Vec<Server>| Vec::from_iter(pool.into_iter().map(|server| server.addr));
-    // Several known addresses may lead to one member, so the greeting counts too.
-    let mut retry = Backoff::default();
-    let mut named = client.server_info().connect_urls.len();
-    while let Ok(known) = client.server_pool().await
-        && known.len().min(named) < MEMBERS_MIN
-    {
-        retry.wait(env).await;
-        if let Ok(second) = Box::pin(options.clone().connect(addresses(known))).await
-            && let Ok(pool) = second.server_pool().await
-        {
-            named = second.server_info().connect_urls.len();
-            // The next round sees whether it worked.
-            let _set = client.set_server_pool(addresses(pool)).await;
+/// Keeps each announced member among the addresses to dial. The library forgets those that its server no longer announces,
+/// and a member that is cut off announces only itself.
+async fn remember_members(env: &Env, client: &Client, mut members: Vec<ServerAddr>) {
+    loop {
+        let announced = client.server_info().connect_urls;
+        let addresses = announced.iter().flat_map(|address| address.parse::<ServerAddr>());
+        let new = Vec::from_iter(addresses.filter(|address| !members.contains(address)));
+        if !new.is_empty() {
+            members.extend(new);
+            if client.set_server_pool(members.clone()).await.is_err() {
+                return;
+            }
         }
+        env.sleep(REMEMBER_EVERY).await;
     }
 }
 

@@ -9,8 +9,7 @@ use engine::slots::budgets::Caps;
 
 #[test]
 fn every_example_runs_to_its_end() {
-    let tests = std::env::current_exe().expect("this test");
-    let built = tests.ancestors().nth(2).expect("the target's directory").join("examples");
+    let built = kit::built("examples");
     let sources = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples")).expect("the examples");
     let files = sources.map(|source| source.expect("an example").path()).filter(|path| path.is_file());
     let names = files.map(|path| path.file_stem().expect("a name").to_owned());

@@ -350,7 +350,7 @@ mod tests {
             ("renew.unknown<%", "plain digits"),
             ("renew.unknown<1.000", "ambiguous"),
         ] {
-            let error = input.parse::<Slo>().unwrap_err().to_string();
+            let error = input.parse::<Slo>().unwrap_err();
             assert!(error.contains(&format!("`{input}`")) && error.contains(rule), "{input}: {error}");
         }
     }

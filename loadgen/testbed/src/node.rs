@@ -48,7 +48,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 #[cfg(feature = "http")]
 pub fn http(ca: Option<&Path>, timeout: Duration) -> io::Result<reqwest::Client> {
     // Another part of the process may have installed it.
-    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let _installed = engine::broker::crypto_provider().install_default();
     let roots = reqwest::Certificate::from_pem_bundle(&ca.map(fs::read).transpose()?.unwrap_or_default());
     let client = reqwest::Client::builder().no_proxy().tls_certs_only(roots.map_err(io::Error::other)?);
     // A node closes an idle connection after 15 s, and a request at that moment would get no answer.

@@ -50,7 +50,7 @@ impl Browser {
             }
         };
         // Another test may have installed it.
-        let _installed = rustls::crypto::ring::default_provider().install_default();
+        let _installed = engine::broker::crypto_provider().install_default();
         let http = Client::builder().timeout(Duration::from_secs(60)).no_proxy().build().unwrap();
         let profile = tempfile::tempdir().unwrap();
         let mut args = QUIET.map(str::to_owned).to_vec();

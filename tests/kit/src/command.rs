@@ -1,6 +1,6 @@
 //! Runs a program to its end.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use engine::env::Env;
@@ -24,4 +24,10 @@ pub async fn run(program: &str, args: &[&str], variables: &[(&str, &str)], input
 
 pub fn text(path: &Path) -> &str {
     path.to_str().unwrap()
+}
+
+/// A program, or the directory `examples`, that cargo has built with this test.
+pub fn built(name: &str) -> PathBuf {
+    // A test is at `PROFILE/build/PACKAGE/HASH/out/NAME`.
+    std::env::current_exe().unwrap().ancestors().nth(5).unwrap().join(name)
 }

@@ -1,5 +1,4 @@
 //! What the tests of all packages share. It does not depend on the node, so the node's unit tests can use it too.
-#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
 #![expect(missing_docs, reason = "only this repository's tests use the package")]
 
 mod any_store;
@@ -13,7 +12,7 @@ pub mod provider;
 mod wait;
 
 pub use self::any_store::{AnyBucket, AnyScan, AnyStore};
-pub use self::command::{run, text};
+pub use self::command::{built, run, text};
 pub use self::fleet::{Fleet, ROUTED, TOKEN};
 pub use self::hooked::{Hooked, Hooks};
 pub use self::listener::stop_listening;

@@ -12,11 +12,11 @@ use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 
-use crate::{ROUTED, SOON, Wait};
+use crate::{ROUTED, SOON, Wait, built};
 
 /// Another build, or else the `crewlet` that cargo has built for this test.
 pub(crate) fn crewlet(other: Option<&Path>) -> Command {
-    Command::new(other.unwrap_or(&std::env::current_exe().unwrap().parent().unwrap().with_file_name("crewlet")))
+    Command::new(other.unwrap_or(&built("crewlet")))
 }
 
 /// A `crewlet run`, killed at the end of the test.

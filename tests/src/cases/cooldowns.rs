@@ -173,7 +173,7 @@ pub async fn the_past_shortens_no_cooldown<S: Store>(t: Fixture<S>) {
     let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
         let take = |n: usize| n.checked_sub(1);
         let stale = matches!(call.verb, Verb::Read | Verb::Copy)
-            && left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+            && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
     let (c, peer) = (cooldowns_on(&t, &store).await, cooldowns(&t).await);

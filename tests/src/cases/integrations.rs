@@ -95,7 +95,7 @@ pub async fn what_is_written_meanwhile_is_forgotten_too<S: Store>(t: Fixture<S>)
     let now = left.clone();
     let behind = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
         let stale = call.verb == Verb::Read
-            && now.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
+            && now.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
     let f = integrations(&behind, &t).await;

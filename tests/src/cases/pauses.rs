@@ -415,7 +415,7 @@ pub async fn the_past_resumes_nothing<S: Store>(t: Fixture<S>) {
     let left = behind.clone();
     let store = Faulty::new(t.store.clone(), t.env.clone(), move |call: &Call<'_>| {
         let stale = call.verb == Verb::Read
-            && left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
+            && left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
     let f = SeatPauses::open(&store, &t.settings()).await.expect("the bucket opens");

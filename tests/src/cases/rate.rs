@@ -168,7 +168,7 @@ pub async fn the_past_lets_nothing_through<S: Store>(t: Fixture<S>) {
     let left = behind.clone();
     let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
         let take = |n: usize| n.checked_sub(1);
-        let stale = call.verb == Verb::Read && left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        let stale = call.verb == Verb::Read && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
     let f = valve_on(&t, &store, MINUTE).await;

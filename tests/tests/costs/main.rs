@@ -3,8 +3,6 @@
 //! The counts do not depend on the machine, so a change of the table is a change of the design. Operators read the same
 //! table in `tests/tests/costs/README.md`.
 
-#![expect(clippy::unwrap_used, reason = "a count that meets an error ends with it")]
-
 mod families;
 mod leases;
 

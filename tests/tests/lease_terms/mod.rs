@@ -3,8 +3,6 @@
 //! Only the in-memory store has these faults on demand, and both clocks are simulated, so every count is exact. Each test
 //! takes away the other protections, because one would hide the absence of another.
 
-#![expect(clippy::unwrap_used, reason = "a test that meets an error ends with it")]
-
 use std::collections::HashMap;
 use std::time::Duration;
 

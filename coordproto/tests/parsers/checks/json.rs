@@ -25,7 +25,7 @@ pub(crate) fn agree<T: PartialEq + Debug>(
         None => model(&tree).map(Reply::Ok),
     };
     let plain = read(tree.to_string().as_bytes());
-    for got in [Some(&plain), Some(&got).filter(|_| !has_needless_escape(bytes))].into_iter().flatten().flatten() {
+    for got in [Some(&plain), (!has_needless_escape(bytes)).then_some(&got)].into_iter().flatten().flatten() {
         assert_eq!(Some(got), want.as_ref());
     }
     // Beside an error, a field of a wrong type may make the reply garbage.

@@ -119,7 +119,8 @@ impl Http {
             return Err("its url is no http or https URL".to_owned());
         }
         let header = |(name, value): (&String, &Zeroizing<String>)| {
-            let (Ok(name), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::from_str(value)) else {
+            let (Ok(name), Ok(mut value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_bytes()))
+            else {
                 return Err(format!("its header {name} has characters that HTTP does not allow"));
             };
             value.set_sensitive(true);
@@ -240,7 +241,8 @@ impl StreamableHttpClient for Http {
         headers: Headers,
     ) -> Result<BoxedSseResponse, Failed> {
         let request = self.sender.client.get(&*self.url);
-        let request = last_event.into_iter().fold(request, |request, id| request.header(HEADER_LAST_EVENT_ID, id));
+        let request =
+            last_event.into_iter().fold(request, |request, id| request.header(HEADER_LAST_EVENT_ID, id.as_bytes()));
         match self.send(request, session.as_deref(), headers).await {
             Ok(response) if response.status() == StatusCode::METHOD_NOT_ALLOWED => {
                 Err(StreamableHttpError::ServerDoesNotSupportSse)

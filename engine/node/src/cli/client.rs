@@ -137,7 +137,7 @@ impl Client {
         };
         let token = token(is_local)?;
         let token = token.as_deref().map(str::trim);
-        if token.is_some_and(|token| HeaderValue::from_str(token).is_err()) {
+        if token.is_some_and(|token| HeaderValue::from_bytes(token.as_bytes()).is_err()) {
             return Err(usage("CREWLET_API_TOKEN has characters that no token has"));
         }
         if connection.api_ca.is_some() && url.scheme() != "https" && !is_local {

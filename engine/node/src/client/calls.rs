@@ -30,7 +30,7 @@ impl Client {
     pub async fn route(&self, route: &str, headers: &[(&str, &str)], body: &Value) -> Result<Value, CallError> {
         let (method, path) = route.split_once(' ').expect("a route begins with its method");
         let request = self.request(method.parse().expect("it is a method"), path);
-        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
+        let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, value.as_bytes()));
         call(if body.is_null() { request } else { request.json(body) }).await
     }
 
@@ -47,7 +47,7 @@ impl Client {
     }
 
     pub async fn activate(&self, company: &Value, summary: &str) -> Result<Active, CallError> {
-        call(self.request(Method::PUT, "/config").header("X-Summary", summary).json(company)).await
+        call(self.request(Method::PUT, "/config").header("X-Summary", summary.as_bytes()).json(company)).await
     }
 
     pub async fn reload(&self) -> Result<Active, CallError> {

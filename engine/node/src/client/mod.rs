@@ -10,7 +10,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use reqwest::header::HeaderMap;
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 
@@ -66,8 +66,20 @@ impl Client {
 
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         let request = self.http.request(method, format!("{}{path}", self.url));
-        let request = self.token.iter().fold(request, RequestBuilder::bearer_auth);
+        let request = self.token.iter().fold(request, |request, token| with_token(request, token));
         self.timeout.into_iter().fold(request, RequestBuilder::timeout)
+    }
+}
+
+/// A token may have any letters, and reqwest's `bearer_auth` takes only ASCII.
+fn with_token(request: RequestBuilder, token: &str) -> RequestBuilder {
+    match HeaderValue::from_bytes(format!("Bearer {token}").as_bytes()) {
+        Ok(mut value) => {
+            value.set_sensitive(true);
+            request.header(AUTHORIZATION, value)
+        }
+        // The request then fails with reqwest's own error.
+        Err(_) => request.bearer_auth(token),
     }
 }
 

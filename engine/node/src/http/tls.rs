@@ -64,7 +64,7 @@ fn configure(chain_file: &Path, key_file: &Path) -> Result<Arc<ServerConfig>, Ba
     let chain = chain.map_err(|error| bad_chain(unreadable(error, "certificate")))?;
     let key = pem_text(key_file).and_then(|text| PrivateKeyDer::from_pem_slice(&text));
     let key = key.map_err(|error| bad_key(unreadable(error, "unencrypted key")))?;
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(engine::broker::crypto_provider()));
     let builder = builder.with_safe_default_protocol_versions().expect("ring supports the default versions");
     let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {

@@ -25,8 +25,8 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
 /// The digest that 64 hex digits stand for.
 pub(super) fn from_hex(digits: &str) -> Option<Vec<u8>> {
     let digit = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
-    let byte = |pair: &[u8]| Some(digit(pair[0])? << 4 | digit(pair[1])?);
-    (digits.len() == 64).then(|| digits.as_bytes().chunks_exact(2).map(byte).collect())?
+    let byte = |&[high, low]: &[u8; 2]| Some(digit(high)? << 4 | digit(low)?);
+    (digits.len() == 64).then(|| digits.as_bytes().as_chunks().0.iter().map(byte).collect())?
 }
 
 /// The signature that a sender sends.

@@ -8,12 +8,11 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 
 use rusqlite::{Connection, OpenFlags};
-use rusqlite_migration::{M, Migrations};
 
 use super::fault::Fault;
 
 /// The versions of the schema, the oldest first.
-const SCHEMA: [M<'static>; 2] = [M::up(include_str!("schema/1.sql")), M::up(include_str!("schema/2.sql"))];
+const SCHEMA: [&str; 2] = [include_str!("schema/1.sql"), include_str!("schema/2.sql")];
 
 /// What the node cannot start without. A check of the events too would take seconds on a long history.
 const CHECKED_AT_START: [&str; 3] = ["revisions", "claims", "bootstrap_secrets"];
@@ -69,7 +68,7 @@ pub(super) fn open(path: &Path, check: Check) -> Result<Connection, Fault> {
     }
     let mut connection = Connection::open_with_flags(path, OpenFlags::SQLITE_OPEN_READ_WRITE)?;
     connection.execute_batch(SETTINGS)?;
-    Migrations::from_slice(&SCHEMA).to_latest(&mut connection).map_err(migration)?;
+    migrate(&mut connection)?;
     match check {
         Check::Start => CHECKED_AT_START.iter().try_for_each(|table| undamaged(&connection, &format!("({table})")))?,
         Check::Everything => undamaged(&connection, "")?,
@@ -87,13 +86,17 @@ pub(super) fn write_page(connection: &Connection) -> Result<(), Fault> {
     Ok(connection.execute_batch("PRAGMA application_id = 0x63726577")?)
 }
 
-fn migration(error: rusqlite_migration::Error) -> Fault {
-    use rusqlite_migration::Error;
-    match error {
-        Error::RusqliteError { err, .. } => err.into(),
-        Error::MigrationDefinition(_) => Fault::Newer,
-        other => Fault::Corrupt(other.to_string()),
+/// Applies the versions of the schema that the file lacks, all or none. Its `user_version` counts those that it has.
+fn migrate(connection: &mut Connection) -> Result<(), Fault> {
+    let transaction = connection.transaction()?;
+    let version: i32 = transaction.pragma_query_value(None, "user_version", |row| row.get(0))?;
+    let applied = usize::try_from(version).map_err(|_| Fault::Corrupt(format!("its schema has version {version}")))?;
+    let missing = SCHEMA.get(applied..).ok_or(Fault::Newer)?;
+    for (next, statements) in (version + 1..).zip(missing) {
+        transaction.execute_batch(statements)?;
+        transaction.pragma_update(None, "user_version", next)?;
     }
+    Ok(transaction.commit()?)
 }
 
 fn undamaged(connection: &Connection, table: &str) -> Result<(), Fault> {

@@ -14,15 +14,16 @@ const USER_AGENT: &str = concat!("crewlet/", env!("CARGO_PKG_VERSION"));
 /// A client that follows `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY` within that rule.
 pub(crate) fn client() -> ClientBuilder {
     // Another part of the process may have installed it.
-    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let _installed = engine::broker::crypto_provider().install_default();
     #[cfg(all(test, target_os = "linux"))]
     if crate::sim::is_running() {
         // The certificates of the machine must not change a run.
         return reqwest::Client::builder().no_proxy().tls_certs_only([]);
     }
     let setting = "HTTPS_PROXY or ALL_PROXY";
-    let url =
-        first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"]).inspect(|url| _ = check_scheme(setting, url));
+    // HTTPS must not bypass a SOCKS proxy: the client library fails each request that needs one.
+    let url = first(&["HTTPS_PROXY", "https_proxy", "ALL_PROXY", "all_proxy"])
+        .filter(|url| check_scheme(setting, url) || has_scheme(url, &["socks4", "socks4a", "socks5", "socks5h"]));
     with_proxy(reqwest::Client::builder().no_proxy().user_agent(USER_AGENT), setting, url.map(Proxy::https))
 }
 
@@ -83,14 +84,17 @@ fn first(names: &[&str]) -> Option<String> {
     })
 }
 
-/// Whether the proxy's scheme works. The client library takes any scheme, and then skips the proxy or fails each request.
+/// Whether the proxy's scheme works. With an unknown one, the client library builds no client, not even for this machine.
 fn check_scheme(setting: &str, url: &str) -> bool {
-    let works =
-        url.split_once("://").is_none_or(|(scheme, _)| ["http", "https"].contains(&&*scheme.to_ascii_lowercase()));
+    let works = !url.contains("://") || has_scheme(url, &["http", "https"]);
     if !works {
         tracing::warn!(setting, note = "only a proxy with http:// or https:// works", "setting_warning");
     }
     works
+}
+
+fn has_scheme(url: &str, schemes: &[&str]) -> bool {
+    url.split_once("://").is_some_and(|(scheme, _)| schemes.contains(&&*scheme.to_ascii_lowercase()))
 }
 
 #[cfg(test)]

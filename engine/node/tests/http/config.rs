@@ -41,7 +41,7 @@ async fn preconditions_and_summaries_are_checked() {
     let put = |name: &str| node.request(Method::PUT, "/config").json(&company(name));
     let (status, refused) = answer(put("one")).await;
     assert_eq!((status.as_u16(), &refused["error"]), (400, &json!("summary_required")));
-    let create = |name| put(name).header("if-none-match", "*").header("x-summary", "ünicode");
+    let create = |name| put(name).header("if-none-match", "*").header("x-summary", "ünicode".as_bytes());
     assert_eq!(answer(create("one")).await.0, StatusCode::CREATED);
     let (status, refused) = answer(create("two")).await;
     assert_eq!((status.as_u16(), &refused["error"]), (412, &json!("already_configured")));

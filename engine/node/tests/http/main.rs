@@ -78,7 +78,7 @@ impl Served {
 
     async fn with(ingress: bool) -> Served {
         let env = Env::system();
-        let _installed = rustls::crypto::ring::default_provider().install_default();
+        let _installed = engine::broker::crypto_provider().install_default();
         let options =
             Options { node: "n1".into(), tokens: Tokens::new([("ada", TOKEN)]), anonymous_read: true, ingress };
         let api = Api::new(env.clone(), options, metrics::install());

@@ -17,7 +17,9 @@ pub(crate) fn read(file: &Path) -> CertificateDer<'static> {
 pub(crate) async fn presented(address: &str, ca: &Path) -> io::Result<CertificateDer<'static>> {
     let (mut roots, stream) = (RootCertStore::empty(), TcpStream::connect(address).await?);
     roots.add(read(ca)).unwrap();
-    let config = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    let builder = ClientConfig::builder_with_provider(engine::broker::crypto_provider().into());
+    let config =
+        builder.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots).with_no_client_auth();
     let (env, connector) = (engine::env::Env::system(), TlsConnector::from(std::sync::Arc::new(config)));
     let handshake = connector.connect(stream.peer_addr()?.ip().into(), stream);
     let stream = env.within(env.now() + kit::SOON, handshake).await.unwrap()?;

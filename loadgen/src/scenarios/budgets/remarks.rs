@@ -45,7 +45,8 @@ fn compared(line: &Value, way: Way) -> Option<String> {
         Some(format!("{} times {}", shown(&blocks)?, other.name()))
     };
     let all: Vec<String> = Way::ALL.into_iter().filter_map(against).collect();
-    Some(format!("{}: {}", name(line, way)?, all.join(", "))).filter(|_| !all.is_empty())
+    let name = name(line, way)?;
+    (!all.is_empty()).then(|| format!("{name}: {}", all.join(", ")))
 }
 
 /// The number of chargers and the method.

@@ -192,7 +192,7 @@ impl Listing {
         let churned = self.args.churned();
         let mut tasks = Vec::new();
         for (key, client) in (0..churned).zip(writing.iter().cycle()) {
-            let writer = Writer::new(pen(client), key, Some(churned + key).filter(|_| key < self.args.extra()));
+            let writer = Writer::new(pen(client), key, (key < self.args.extra()).then_some(churned + key));
             tasks.push(match self.args.churn {
                 Churn::Tight => tasks::spawn(writer.tight()),
                 Churn::Rate(rate) => tasks::spawn(writer.paced(rate, first, key as u64, churned as u64)),

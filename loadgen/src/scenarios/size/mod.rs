@@ -134,7 +134,7 @@ struct State {
 impl State {
     /// The seats between which the limit lies.
     fn range(&self) -> Option<[u64; 2]> {
-        Some([self.seats?, self.upper_end?]).filter(|_| self.answer == Some(Answer::Carries))
+        (self.answer == Some(Answer::Carries)).then_some([self.seats?, self.upper_end?])
     }
 }
 

@@ -194,7 +194,7 @@ fn key_flaw(chain: &Chain, path: &Path) -> Option<String> {
         Err(error) => error.to_string(),
         // The parser's text can quote a line of the key.
         Ok(Err(_)) => "it has no unencrypted key in PEM format".to_owned(),
-        Ok(Ok(key)) => match CertifiedKey::from_der(chain.clone(), key, &rustls::crypto::ring::default_provider()) {
+        Ok(Ok(key)) => match CertifiedKey::from_der(chain.clone(), key, &engine::broker::crypto_provider()) {
             Err(Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
                 "it belongs to another certificate".to_owned()
             }

@@ -75,7 +75,7 @@ fn connect(
 ) -> Result<(), Box<dyn std::error::Error>> {
     // The parser's text can quote a line of the key.
     let key = PrivateKeyDer::from_pem_slice(&engine::input::pem(key)?).map_err(|_| "its key has changed")?;
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(engine::broker::crypto_provider());
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(cas.iter().cloned());
     let from =

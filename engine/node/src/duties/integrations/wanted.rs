@@ -84,7 +84,7 @@ impl Wanted {
         for (header, text) in &register.headers {
             let field = format!("register.headers.{header}");
             let (Ok(header), Ok(mut value)) =
-                (HeaderName::try_from(header), HeaderValue::from_str(&resolve(&field, text)?))
+                (HeaderName::try_from(header), HeaderValue::from_bytes(resolve(&field, text)?.as_bytes()))
             else {
                 return Err(bad(&field, "it has a line end or another character that no header can have"));
             };

@@ -170,7 +170,7 @@ impl Provider {
 }
 
 fn header(name: &str, secret: &str) -> Option<(HeaderName, HeaderValue)> {
-    let mut value = HeaderValue::from_str(secret).ok()?;
+    let mut value = HeaderValue::from_bytes(secret.as_bytes()).ok()?;
     value.set_sensitive(true);
     Some((name.parse().ok()?, value))
 }

@@ -105,13 +105,19 @@ async fn azure_deployment_gets_its_url_and_its_key_header() {
         let mut company = company(&format!("{}{path}?api-version=2024-10-21", provider.url));
         company["providers"]["main"]["api_key_header"] = "api-key".into();
         company["providers"]["main"]["headers"] = json!({"X-Team": "all", "X-Site": "${TWO}"});
-        company["roles"]["ada"]["headers"] = json!({"x-team": "ada"});
+        company["roles"]["ada"]["headers"] = json!({"x-team": "adà"});
         assert_eq!(Fleet::new().node("n1", &company).await.ask("work").await, done("yes"));
         let request = provider.requests().pop().unwrap();
         assert_eq!(request.uri, "/v1/deployments/d/chat/completions?api-version=2024-10-21");
-        let values =
-            |name| request.headers.get_all(name).iter().map(|value| value.to_str().unwrap()).collect::<String>();
-        assert_eq!(["api-key", "authorization", "x-team", "x-site"].map(values), ["sk-one", "", "ada", "sk-two"]);
+        let values = |name| {
+            request
+                .headers
+                .get_all(name)
+                .iter()
+                .map(|value| str::from_utf8(value.as_bytes()).unwrap())
+                .collect::<String>()
+        };
+        assert_eq!(["api-key", "authorization", "x-team", "x-site"].map(values), ["sk-one", "", "adà", "sk-two"]);
     }
 }
 

@@ -218,6 +218,17 @@ async fn send_token_gets_its_reply_and_cannot_change_the_company() {
 }
 
 #[tokio::test]
+async fn command_sends_a_token_with_letters_beyond_ascii() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut fleet = scoped(dir.path(), false);
+    fleet.files[0]["api"]["auth"]["tokens"] = json!([{"id": "a", "token": "grüße"}]);
+    let node = started(&fleet, &[]).await;
+    let variables = [("CREWLET_API", &*node.url), ("CREWLET_API_TOKEN", "grüße")];
+    let (exit, told) = run(CREWLET, &["config", "apply", "-"], &variables, "name: Acme\nroles: {ada: {}}\n").await;
+    assert_eq!(exit, 0, "{told}");
+}
+
+#[tokio::test]
 async fn scopes_that_are_empty_unknown_or_ambiguous_are_mistakes() {
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = Fleet::in_memory(dir.path());

@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use kit::{Authority, run, text};
+use engine::broker::{Access, Tls};
+use kit::{Authority, free_port, run, text, until};
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 
@@ -128,6 +129,43 @@ async fn private_authority_is_trusted() {
     serving(&client_of(dir.path(), &server.url, json!({"tls": {"ca": "../ca.pem", "handshake_first": true}})), &[])
         .await;
     lock(&server, &["--ca", text(&dir.path().join("ca.pem")), "--handshake-first"]).await;
+}
+
+/// The node wants TLS, by a setting or by one of its addresses, and the server has none.
+#[tokio::test]
+async fn server_without_tls_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    Authority::new(dir.path(), "ca");
+    let server = server(dir.path(), "").await;
+    let log = refused(dir.path(), &server, json!({"tls": {"ca": "../ca.pem"}})).await;
+    assert!(log.contains("does not offer it"), "{log}");
+    let mut fleet = client_of(dir.path(), &server.url, json!({}));
+    fleet.files[0]["stream"]["urls"] = json!([server.url, server.url.replace("nats:", "tls:")]);
+    let log = fleet.start(0, &[]).fails_with(1).await;
+    assert!(log.contains("does not offer it"), "{log}");
+}
+
+/// The client knows one of two servers, by its IP address. That server ends.
+#[tokio::test]
+async fn private_authority_vouches_for_an_announced_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "ca");
+    authority.issue("server");
+    let routes = [free_port(), free_port()];
+    let settings = |port| {
+        format!(
+            "tls {{ cert_file: server.pem, key_file: server.key, timeout: 60 }}\n\
+             cluster {{ name: c, listen: \"127.0.0.1:{port}\", routes: [\"nats://127.0.0.1:{}\"] }}",
+            routes[0]
+        )
+    };
+    let first = Server::start(dir.path(), "first", &settings(routes[0])).await;
+    let _second = Server::start(dir.path(), "second", &settings(routes[1])).await;
+    let access = Access::external(&first.url, None, Tls { ca: Some(authority.file), client: None }).unwrap();
+    let client = Box::pin(access.connect_options().await.unwrap().connect(access.urls())).await.unwrap();
+    until(|| client.server_info().connect_urls.len() == 2, || "the second server is announced".to_owned()).await;
+    drop(first);
+    until(|| client.server_info().server_name == "second", || "the client moves".to_owned()).await;
 }
 
 /// The server wants a client certificate.

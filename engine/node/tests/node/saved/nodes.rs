@@ -29,7 +29,8 @@ async fn webhook_signed_with_the_clean_secret_reaches_its_seat() {
         let (exit, output) = run(CREWLET, &["secrets", "set", &by_file, "--file", text(&file)], &variables, "").await;
         assert_eq!(exit, 0, "{output}");
         // As a script sends it with `$(cat token)`.
-        let put = node.http.put(format!("{}/secrets/{by_http}", node.url)).bearer_auth(as_saved.trim_end());
+        let bearer = format!("Bearer {}", as_saved.trim_end()).into_bytes();
+        let put = node.http.put(format!("{}/secrets/{by_http}", node.url)).header("authorization", bearer);
         assert_eq!(put.body(way.bytes("signing\n")).send().await.unwrap().status(), 204);
         names.extend([by_file, by_http]);
     }

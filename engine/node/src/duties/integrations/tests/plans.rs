@@ -13,7 +13,7 @@ fn wanted(change: impl FnOnce(&mut Value)) -> Result<Wanted, Finding> {
 fn new_credentials_keep_the_hook_and_other_changes_replace_it() {
     let before = wanted(|_| {}).unwrap().hook;
     let keeps = |change: fn(&mut Value)| wanted(change).unwrap().is(&before);
-    assert!(keeps(|shop| shop["register"]["headers"] = json!({"Authorization": "new"})));
+    assert!(keeps(|shop| shop["register"]["headers"] = json!({"Authorization": "nëw"})));
     assert!(keeps(|shop| shop["register"]["url"] = json!("https://sender.invalid/hooks/?token=new")));
     assert!(!keeps(|shop| shop["register"]["url"] = json!("https://sender.invalid/other")));
     assert!(!keeps(|shop| shop["register"]["body"] = json!({"events": ["issues"]})));

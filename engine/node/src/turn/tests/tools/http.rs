@@ -253,6 +253,7 @@ async fn refused_connection_is_missing_with_its_cause_and_no_secret() {
         let (bench, remote) = (Bench::new(), Remote::start(Seen { refuses, ..Seen::default() }).await);
         let mut company = company(NO_PROVIDER);
         company["mcp_servers"] = json!({"wiki": remote.server()});
+        company["mcp_servers"]["wiki"]["headers"]["X-Team"] = "Zürich".into();
         bench.toolbox(&applied(&company, keys)).await.missing.remove(0).why
     };
     assert_eq!(why(Some(401), KEYS).await, "it answers with HTTP status 401");

@@ -22,7 +22,8 @@ async fn causes_on_client_nodes_fire_the_alerts_about_seats_rollouts_and_dead_le
     let provider = Provider::start(|request| match request.last() {
         _ if request.key == "revoked" => Reply::Fails(401, "Incorrect API key".into()),
         text if text.ends_with("rejected") => Reply::Fails(400, "no".into()),
-        text if text.ends_with("slow") => Reply::Silent,
+        // A blocked seat counts as blocked until its next answer, so the last key must get one.
+        text if text.ends_with("slow") && request.key != "repaired" => Reply::Silent,
         _ => Reply::Says("yes".into()),
     })
     .await;
@@ -64,7 +65,7 @@ async fn causes_on_client_nodes_fire_the_alerts_about_seats_rollouts_and_dead_le
     fires(ROLLOUT).await;
     prometheus.until_data("sum(crewlet_fleet_posture_nodes{posture=~'shed|stuck'}) == 6").await;
 
-    apply("k", json!({"placement": {"node": "n4"}})).await;
+    apply("repaired", json!({"placement": {"node": "n4"}})).await;
     prometheus.until_data("crewlet_fleet_posture_nodes{posture='serve'} == 9").await;
     prometheus.until_alerts(&[DEAD_LETTERS], &[LATE, "CrewletFault"]).await;
     clients[0].kill(&members[0].env).await.unwrap();

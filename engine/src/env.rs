@@ -1,4 +1,4 @@
-//! The process's only clock and only source of randomness.
+//! The process's only clock and only source of randomness, and the runtime of a component's tasks and timers.
 //!
 //! [`Instant`] never steps; it measures waits and deadlines. Wall time ([`Env::wall`]) is for people and records, and decides
 //! nothing about another node's lease.
@@ -13,6 +13,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+
+use crate::runtime::EngineRuntime;
+use crate::tasks::{self, Task};
 
 /// An instant of the process's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +46,8 @@ pub struct Elapsed;
 pub struct Env {
     rng: Arc<Mutex<fastrand::Rng>>,
     wall: Arc<Wall>,
+    /// `None`: tasks and timers belong to the caller's runtime, whose clock a test can pause.
+    runtime: Option<Arc<EngineRuntime>>,
 }
 
 #[derive(Default)]
@@ -57,7 +62,7 @@ struct Wall {
 impl Env {
     /// The system's clock, and randomness that repeats for the same `seed`.
     pub fn seeded(seed: u64) -> Env {
-        Env { rng: Arc::new(Mutex::new(fastrand::Rng::with_seed(seed))), wall: Arc::default() }
+        Env { rng: Arc::new(Mutex::new(fastrand::Rng::with_seed(seed))), wall: Arc::default(), runtime: None }
     }
 
     /// A wall clock that shows `time` now, and runs with the clock of the current runtime.
@@ -72,6 +77,35 @@ impl Env {
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub fn system() -> Env {
         Env::seeded(fastrand::Rng::new().u64(..))
+    }
+
+    /// The same clock and randomness, with tasks and timers on the engine's own runtime.
+    pub(crate) fn on_engine_runtime(self) -> std::io::Result<Env> {
+        Ok(Env { runtime: Some(Arc::new(EngineRuntime::shared()?)), ..self })
+    }
+
+    /// Creates a task or a timer that belongs to this component's runtime.
+    fn on_runtime<T>(&self, create: impl FnOnce() -> T) -> T {
+        let _entered = self.runtime.as_deref().map(EngineRuntime::enter);
+        create()
+    }
+
+    /// As [`tasks::spawn`], on this component's runtime.
+    pub(crate) fn spawn<F>(&self, work: F) -> Task<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send + 'static,
+    {
+        self.on_runtime(|| tasks::spawn(work))
+    }
+
+    /// As [`tasks::detach`], on this component's runtime. On the engine's own, the end of the process waits some seconds for
+    /// the work, so it must not sleep while the store answers.
+    pub(crate) fn detach(&self, work: impl Future<Output = ()> + Send + 'static) {
+        match &self.runtime {
+            Some(runtime) => runtime.detach(work),
+            None => tasks::detach(work),
+        }
     }
 
     /// The monotonic instant.
@@ -105,13 +139,13 @@ impl Env {
     /// Waits for `wait`.
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub async fn sleep(&self, wait: Duration) {
-        tokio::time::sleep(wait).await;
+        self.on_runtime(|| tokio::time::sleep(wait)).await;
     }
 
     /// Waits until `at`; returns at once when it has passed.
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub async fn sleep_until(&self, at: Instant) {
-        tokio::time::sleep_until(at.0).await;
+        self.on_runtime(|| tokio::time::sleep_until(at.0)).await;
     }
 
     /// Runs `work`, and drops it unfinished at `at`.
@@ -120,7 +154,7 @@ impl Env {
     /// When `at` came first.
     #[expect(clippy::disallowed_methods, reason = "this is the one place")]
     pub async fn within<F: Future>(&self, at: Instant, work: F) -> Result<F::Output, Elapsed> {
-        tokio::time::timeout_at(at.0, work).await.map_err(|_| Elapsed)
+        self.on_runtime(|| tokio::time::timeout_at(at.0, work)).await.map_err(|_| Elapsed)
     }
 
     /// A random number below `bound`; 0 when `bound` is 0.

@@ -41,6 +41,7 @@ mod logged;
 mod meter;
 pub mod metrics;
 mod priority;
+mod runtime;
 pub mod safe_default;
 mod shared_check;
 #[cfg(feature = "simulation")]

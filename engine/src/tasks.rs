@@ -1,7 +1,8 @@
 //! The only place that starts a task or a thread.
 //!
 //! Dropping a [`Task`] handle ends its task. Work that must outlive its caller starts with [`detach`], with a comment that says
-//! why. Tests: in this file.
+//! why. Both use the caller's runtime. The engine's own work starts through its [`Env`](crate::env::Env), which may name
+//! another. Tests: in this file.
 //!
 //! tokio compiles about 50 functions for each type of task, and a node has hundreds of types. So the work and its result are boxed,
 //! and the runtime sees one type.
@@ -16,10 +17,14 @@ use tokio::task::JoinHandle;
 
 use crate::meter::Meter;
 
+/// Starts a wait of a drawn length.
+#[cfg(feature = "simulation")]
+type DrawDelay = Box<dyn Fn() -> BoxFuture<'static, ()>>;
+
 #[cfg(feature = "simulation")]
 thread_local! {
-    /// Draws the delays of blocking work, on the thread of a simulation.
-    pub(crate) static SIMULATED: std::cell::RefCell<Option<crate::env::Env>> = const { std::cell::RefCell::new(None) };
+    /// Delays blocking work, on the thread of a simulation.
+    pub(crate) static SIMULATED: std::cell::RefCell<Option<DrawDelay>> = const { std::cell::RefCell::new(None) };
 }
 
 /// The result of any task.
@@ -128,8 +133,8 @@ where
     T: Send + 'static,
 {
     #[cfg(feature = "simulation")]
-    if let Some(env) = SIMULATED.with_borrow(Clone::clone) {
-        Box::pin(env.sleep(std::time::Duration::from_millis(env.below(3)))).await;
+    if let Some(delay) = SIMULATED.with_borrow(|draw| draw.as_ref().map(|draw| draw())) {
+        delay.await;
         return work();
     }
     let handle = spawn_blocking_boxed(Box::new(|| box_result(work())));

@@ -14,7 +14,7 @@ use super::open::Opening;
 use super::{Coordination, Error, Options};
 use crate::broker::{self, Access, Cluster, Tls};
 use crate::env::Env;
-use crate::jetstream::{self, Jetstream};
+use crate::jetstream::{self, ConnectError, Jetstream};
 use crate::store::nats::Nats;
 use crate::store::{BucketSpec, OpenError, Store};
 
@@ -27,6 +27,7 @@ pub struct Connect {
     replicas: Option<u8>,
     connect_within: Duration,
     is_leases_only: bool,
+    is_on_callers_runtime: bool,
     options: Options,
 }
 
@@ -72,6 +73,7 @@ impl Connect {
             replicas: None,
             connect_within: Duration::from_secs(10),
             is_leases_only: false,
+            is_on_callers_runtime: false,
             options,
         }
     }
@@ -129,8 +131,25 @@ impl Connect {
         self
     }
 
+    /// Runs the connection and the renewals on the caller's runtime, so that the leases end when that stands still or ends.
+    /// It serves the node and loadgen, and is no part of the promised API.
+    #[doc(hidden)]
+    pub fn on_callers_runtime(mut self) -> Connect {
+        self.is_on_callers_runtime = true;
+        self
+    }
+
     async fn open(self) -> Result<Coordination, Error> {
-        let Connect { to, credentials, tls, replicas, connect_within, is_leases_only, mut options } = self;
+        let Connect {
+            to,
+            credentials,
+            tls,
+            replicas,
+            connect_within,
+            is_leases_only,
+            is_on_callers_runtime,
+            mut options,
+        } = self;
         let env = Env::system();
         let (access, cluster) = match to {
             To::Access(access) => (access.with_settings(credentials, tls), None),
@@ -142,9 +161,14 @@ impl Connect {
         };
         let name = options.node.clone().unwrap_or_else(|| "crewlet".to_owned());
         let link = jetstream::Options { connect_within, ..jetstream::Options::named(name) };
-        let base = access.connect_options().await?;
-        let connect = Jetstream::open(access.is_join(), access.domain(), env.clone(), access.urls(), base, link);
-        let jetstream = Box::pin(connect).await?;
+        let no_runtime = |error| ConnectError::Unreachable {
+            urls: access.urls().join(","),
+            within: connect_within,
+            reason: format!("the engine cannot start its threads: {error}"),
+        };
+        let env = if is_on_callers_runtime { env } else { env.on_engine_runtime().map_err(no_runtime)? };
+        // The client library starts its tasks on the runtime that connects.
+        let jetstream = env.spawn(dial(env.clone(), access.clone(), link)).join().await?;
         let server = jetstream.server();
         // Any other answer than yes is refused: a version that cannot be read proves nothing.
         if broker::is_supported(&server.version) != Some(true) {
@@ -167,6 +191,11 @@ impl Connect {
         let opening = Opening { is_leases_only, embedded: cluster };
         Box::pin(Coordination::with(env, &store, options, opening)).await
     }
+}
+
+async fn dial(env: Env, access: Access, link: jetstream::Options) -> Result<Jetstream, Error> {
+    let base = access.connect_options().await?;
+    Ok(Box::pin(Jetstream::open(access.is_join(), access.domain(), env, access.urls(), base, link)).await?)
 }
 
 impl IntoFuture for Connect {

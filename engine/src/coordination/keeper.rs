@@ -31,7 +31,7 @@ use crate::jetstream::Meter;
 use crate::lease::{Lease as Handle, LeaseState, Leases, Renew, Renewal};
 use crate::metrics::{ByClass, class_index};
 use crate::store::Store;
-use crate::tasks::{self, Task};
+use crate::tasks::Task;
 
 /// The longest wait before an unanswered renewal is sent again.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -301,7 +301,7 @@ impl<S: Store> Keeper<S> {
             group_keepers: Mutex::default(),
         };
         let shared = Arc::new(shared);
-        let task = tasks::spawn(run(shared.clone()));
+        let task = shared.env.spawn(run(shared.clone()));
         Keeper { shared, _task: Arc::new(task) }
     }
 

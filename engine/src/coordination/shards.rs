@@ -89,7 +89,7 @@ impl<S: Store> JoinShards<S> {
         let (has_left, left) = oneshot::channel::<()>();
         let member = member::run(self.group, group, names.subscribe(), grant);
         // The member outlives a dropped handle until its shards are given back, and keeps an embedded broker alive until then.
-        tasks::detach(async move {
+        self.coordination.env().clone().detach(async move {
             Box::pin(member).await;
             drop((self.coordination, has_left));
         });
@@ -108,8 +108,8 @@ impl<S: Store> IntoFuture for JoinShards<S> {
 
 /// This process as a member of a group. [`Shards::next`] yields its share, one [`Shard`] at a time.
 ///
-/// Dropping it leaves the group in the background. That needs a running process, so await [`Shards::leave`] before `main` ends.
-/// Otherwise its shards can stay without a worker for a TTL.
+/// Dropping it leaves the group in the background. When `main` returns, the process waits up to three seconds for that, but its
+/// runtime cancels the workers first. To let them finish, await [`Shards::leave`].
 #[must_use = "dropping it leaves the group"]
 pub struct Shards {
     /// The member leaves when this is dropped.
@@ -123,9 +123,6 @@ impl Shards {
     /// together take only their shares. While the brokers do not answer, it keeps waiting.
     ///
     /// Keep calling it: a shard that waits here is held, and cannot move. Dropping the future loses nothing.
-    ///
-    /// # Panics
-    /// If the runtime in which the process joined has ended.
     pub async fn next(&mut self) -> Shard {
         loop {
             let Some(shard) = self.granted.recv().await else {

@@ -22,7 +22,6 @@ use super::request::bucket_of;
 use super::traffic::Tally;
 use crate::env::Instant;
 use crate::meter::Meter;
-use crate::tasks;
 
 /// How long the broker keeps a consumer without a subscriber.
 pub(super) const ORPHAN: Duration = Duration::from_secs(5);
@@ -194,7 +193,7 @@ impl Drop for Deliveries {
         let jetstream = self.jetstream.clone();
         let stream = self.stream.clone();
         let consumer = self.consumer().to_owned();
-        tasks::detach(async move {
+        self.jetstream.env().detach(async move {
             let by = jetstream.deadline().min(jetstream.env().now() + DELETE_WITHIN);
             if let Err(unknown) = jetstream.delete_consumer(&stream, &consumer, by).await {
                 tracing::debug!(%unknown, "scan_consumer_left_to_its_timeout");

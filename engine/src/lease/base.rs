@@ -27,11 +27,11 @@ use parking_lot::Mutex;
 use super::ROUNDS;
 use super::held::SendTime;
 use crate::broadcast::Broadcast;
+use crate::election;
 use crate::env::{Env, Instant};
 use crate::priority::Priority;
 use crate::store::modify::{Begin, Step, modify};
 use crate::store::{Bucket, Expect, Put, Write};
-use crate::{election, tasks};
 
 /// How long a check lasts. A bucket that loses writes is away for longer, and a restore waits this long.
 pub const CHECK_LIFETIME: Duration = Duration::from_secs(1);
@@ -194,7 +194,7 @@ impl<B: Bucket> TokenBase<B> {
         let Ok(under_way) = self.check_lock.clone().try_lock_owned() else { return };
         let this = self.clone();
         // The claim that starts it is usually granted before its end, and the next claims need its result.
-        tasks::detach(Priority::Renewal.run(async move {
+        self.env().detach(Priority::Renewal.run(async move {
             if let Err(unknown) = this.check(opening).await {
                 tracing::debug!(%unknown, "token_base_unchecked");
             }

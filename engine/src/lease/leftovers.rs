@@ -15,7 +15,6 @@ use parking_lot::Mutex;
 use super::rollback::{self, Rollback, RollbackTarget};
 use super::{Lease, Leases, LeasesInner};
 use crate::store::{Bucket, ROUNDS, Store};
-use crate::tasks;
 
 /// The longest wait between two tries while the store does not answer.
 const RETRY: Duration = Duration::from_secs(1);
@@ -63,7 +62,7 @@ impl<B: Bucket> LeasesInner<B> {
         drop(waiting);
         if is_first {
             // It ends with the last leftover, or with the last handle to the leases.
-            tasks::detach(release_all(Arc::downgrade(self)));
+            self.env.detach(release_all(Arc::downgrade(self)));
         }
     }
 

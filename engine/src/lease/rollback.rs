@@ -23,7 +23,6 @@ use crate::backoff::Backoff;
 use crate::env::Instant;
 use crate::priority::Priority;
 use crate::store::{Bucket, Put, Write, write_once};
-use crate::tasks;
 
 /// The longest wait between two tries while the store does not reply.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -149,7 +148,7 @@ impl<B: Bucket> Drop for RollbackGuard<'_, B> {
         let resource = self.terms.resource.clone();
         let until = inner.env.now() + self.terms.ttl;
         // The caller may be gone, so this task outlives it. It ends when the record is settled, or after the TTL.
-        tasks::detach(async move { Priority::Claim.run(roll_back(&inner, &resource, target, until)).await });
+        self.inner.env.detach(async move { Priority::Claim.run(roll_back(&inner, &resource, target, until)).await });
     }
 }
 

@@ -23,7 +23,10 @@ use crate::store::Write;
 
 /// Makes this thread that of a simulation: blocking work runs inline after a drawn delay, and no thread may start.
 pub fn enter(draws: Env) {
-    crate::tasks::SIMULATED.set(Some(draws));
+    crate::tasks::SIMULATED.set(Some(Box::new(move || {
+        let env = draws.clone();
+        Box::pin(async move { env.sleep(std::time::Duration::from_millis(env.below(3))).await })
+    })));
 }
 
 /// What a member can do.

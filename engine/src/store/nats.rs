@@ -45,9 +45,9 @@ use super::{
 use crate::backoff::Backoff;
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
+use crate::election;
 use crate::env::{Env, Instant};
 use crate::jetstream::{self, BatchGet, Jetstream, Record, Tombstone};
-use crate::{election, tasks};
 
 /// How long opening a bucket may take. A new cluster must first elect leaders.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -586,7 +586,7 @@ impl Bucket for NatsBucket {
             Either::Left(((), after)) => after.await,
             Either::Right((after, ended)) => {
                 // Deleting the consumer needs a quorum. The scan's result does not depend on that, so do not wait.
-                tasks::detach(ended);
+                self.env().detach(ended);
                 after
             }
         };

@@ -19,6 +19,7 @@ mod lost_store;
 mod metrics;
 mod processes;
 mod renewals;
+mod runtime;
 mod shards;
 mod slow_leader;
 mod waiters;

@@ -5,9 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::tree;
 
 /// The modules of the engine, lowest layer first. Modules of one layer do not import each other.
-const ENGINE: [&[&str]; 7] = [
-    &["env", "input", "meter", "priority", "safe_default", "shared_check"],
-    &["backoff", "bursts", "clocks", "distance", "election", "tasks"],
+const ENGINE: [&[&str]; 10] = [
+    &["input", "meter", "priority", "safe_default", "shared_check"],
+    &["tasks"],
+    &["runtime"],
+    &["env"],
+    &["backoff", "bursts", "clocks", "distance", "election"],
     &["broker", "jetstream"],
     &["broadcast", "metrics"],
     &["store"],

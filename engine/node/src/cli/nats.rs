@@ -74,7 +74,7 @@ impl Args {
         if let Some(mib) = self.bucket_mib {
             access = access.with_bucket_bytes(None, mib << 20)?;
         }
-        Ok(self.replicas.into_iter().fold(engine::connect_to(access), Connect::replicas))
+        Ok(self.replicas.into_iter().fold(engine::connect_to(access).on_callers_runtime(), Connect::replicas))
     }
 }
 

@@ -104,7 +104,9 @@ impl FleetJoiner<'_> {
     /// Opens the buckets.
     pub(super) async fn connect(&self, access: &Access, replicas: Option<u8>, api: &Api) -> Result<Plane, RunError> {
         let connect = async || {
-            let connect = engine::connect_to(access.clone()).node(self.node).lease_ttl(self.lease_ttl);
+            // A node that stands still must lose its duties, and only one with seats has a watchdog.
+            let connect = engine::connect_to(access.clone()).on_callers_runtime();
+            let connect = connect.node(self.node).lease_ttl(self.lease_ttl);
             replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await
         };
         report_waiting_for(api, "the fleet's broker");

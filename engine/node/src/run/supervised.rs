@@ -124,7 +124,7 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
         // No other node could take the seats.
         Broker::Embedded(_) | Broker::None => return Ok(()),
     };
-    let connect = engine::connect_to(access).node(&node).lease_ttl(settings.lease_ttl);
+    let connect = engine::connect_to(access).on_callers_runtime().node(&node).lease_ttl(settings.lease_ttl);
     let store = settings.replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await?;
     let held = store.list("seat").await?.into_iter().filter(|lease| lease.owner == process);
     let seats = held.filter_map(|lease| Some(lease.resource.name().strip_prefix("seat:")?.to_owned())).collect();

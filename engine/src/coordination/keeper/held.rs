@@ -12,12 +12,13 @@ use super::{Keeper, KeeperShared, ReservedName};
 use crate::coordination::waiters;
 use crate::lease::{Lease as Handle, LeaseState, Release, Renew};
 use crate::store::Store;
-use crate::tasks;
 
 /// A lease that renews itself.
 ///
-/// Dropping it releases it in the background. That needs a running process, so await [`Lease::release`] before `main` ends.
-/// Otherwise the lease can stay held until its TTL is over.
+/// The renewals run on threads of the engine, so they go on while the program blocks its own, and also in a deadlock.
+///
+/// Dropping it releases it in the background. When `main` returns, the process waits up to three seconds for that.
+/// `std::process::exit` drops nothing, and leaves the lease held until its TTL is over.
 #[must_use = "a lease that is dropped is released"]
 pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::Nats>> {
     keeper: Keeper<S>,
@@ -147,7 +148,7 @@ impl<S: Store> Drop for Lease<S> {
         }
         // The name stays reserved until the release, so that the next task gets a lease of its own.
         let mut reserved = self.reserved.take();
-        tasks::detach(async move {
+        self.keeper.shared.env.detach(async move {
             if let Err(unknown) = shared.release(&handle, seemed_held, &mut reserved).await {
                 tracing::debug!(resource = %handle.resource(), %unknown, "dropped_lease_not_released");
                 shared.leases.release_later(handle);

@@ -24,7 +24,7 @@ use crate::clocks::Clocks;
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
 use crate::lease::{Grant, Handover};
-use crate::tasks::{self, Task};
+use crate::tasks::Task;
 
 /// The first node loses its place after this silence. It repeats the place after each refused claim.
 const SILENCE: Duration = Duration::from_millis(750);
@@ -240,7 +240,7 @@ impl Queues {
         let mut send = Box::pin(async move { peers.send(&subject, &notice).await });
         // The connection usually takes the message at once. Otherwise the task ends when it has, or when it fails.
         if send.as_mut().now_or_never().is_none() {
-            tasks::detach(send);
+            self.peers.env.detach(send);
         }
     }
 
@@ -248,7 +248,7 @@ impl Queues {
         let line = Mutex::new(Line::new(self.peers.owner.clone()));
         let queue = Arc::new(Queue { line, announce: Notify::new() });
         let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
-        (queue, tasks::spawn(run))
+        (queue, self.peers.env.spawn(run))
     }
 
     #[cfg(feature = "simulation")]

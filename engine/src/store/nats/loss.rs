@@ -12,7 +12,6 @@ use coordproto::answer::{Cause, Unknown};
 
 use super::{NatsBucket, STREAM_NOT_FOUND};
 use crate::store::Bucket;
-use crate::tasks;
 
 /// The time between the two descriptions, and the least pause after an inquiry.
 const DENIAL_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,7 +48,7 @@ impl NatsBucket {
         let has_reconnected = connection_losses != self.loss.found_after_losses.load(Ordering::Relaxed);
         if (is_denied || is_lost || has_reconnected) && !self.loss.is_inquiring.swap(true, Ordering::AcqRel) {
             // The caller does not wait for it, because a description gets no reply during an election.
-            tasks::detach(self.clone().inquire(connection_losses));
+            self.env().detach(self.clone().inquire(connection_losses));
         }
         if is_lost { Unknown { cause: Cause::BucketLost((*self.name).into()), ..unknown } } else { unknown }
     }

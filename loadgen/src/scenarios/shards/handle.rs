@@ -103,8 +103,10 @@ async fn be_member(
     mut orders: watch::Receiver<Order>,
     is_connected: oneshot::Sender<Result<(), Error>>,
 ) -> Result<(), Error> {
-    let connect =
-        || engine::connect_to(group.access.clone()).prefix(&group.prefix).node(format!("n{number:04}")).leases_only();
+    let connect = || {
+        let connect = engine::connect_to(group.access.clone()).on_callers_runtime();
+        connect.prefix(&group.prefix).node(format!("n{number:04}")).leases_only()
+    };
     let connected = retry(&group.env, connect).await;
     let coordination = match connected {
         Ok(coordination) => coordination,

@@ -23,8 +23,8 @@ const BARRIER: &str = "=";
 const GROUP: &str = "=group";
 const BUDGET: &str = "=budget";
 
-/// The longest name of a group or a budget, in bytes.
-const PREFIX_NAME_BYTES_MAX: usize = 64;
+/// The longest name of a group or a budget, in bytes. Once escaped, it fits the control line beside the longest key.
+const PREFIX_NAME_BYTES_MAX: usize = 256;
 
 /// The key of a record inside its bucket: escaped segments joined by `.`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -129,7 +129,7 @@ impl KeyPrefix {
     /// The prefix of a group of shards.
     ///
     /// # Errors
-    /// A name that is empty, too long, or needs an escape.
+    /// A name that is empty or too long.
     pub fn group(name: &str) -> Result<KeyPrefix, BadArgument> {
         KeyPrefix::new(GROUP, name)
     }
@@ -143,11 +143,11 @@ impl KeyPrefix {
     }
 
     fn new(kind: &'static str, name: &str) -> Result<KeyPrefix, BadArgument> {
-        if name.len() > PREFIX_NAME_BYTES_MAX || !is_plain(name) {
-            let rule = format!("1 to {PREFIX_NAME_BYTES_MAX} of A-Z a-z 0-9 _ -");
-            return Err(BadArgument::new(&kind["=".len()..], name, rule));
+        if !(1..=PREFIX_NAME_BYTES_MAX).contains(&name.len()) {
+            let rule = format!("a name has 1 to {PREFIX_NAME_BYTES_MAX} bytes");
+            return Err(BadArgument::new(&kind["=".len()..], shortened(name), rule));
         }
-        Ok(KeyPrefix(format!("{kind}.{name}.").into()))
+        Ok(KeyPrefix(format!("{kind}.{}.", escaped(name)).into()))
     }
 
     /// The same key below this prefix.
@@ -305,6 +305,9 @@ impl fmt::Display for Filter {
 }
 
 /// The name of a leased resource: `seat:{handle}`, `node:{id}`, `worker:{duty}`. The part before the first `:` is its class.
+///
+/// Each `:` begins a segment of the key. A segment cannot be empty, so a name such as `lock:2001:db8::1` is not split after its
+/// class, and its further colons are escaped. No split name has such an escape, so the two forms never meet.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resource {
     name: Arc<str>,
@@ -315,8 +318,7 @@ impl Resource {
     /// Reads a resource's name.
     ///
     /// # Errors
-    /// No class, a class that cannot address keys, an empty part, or a name too long. No listing could return a key with an
-    /// empty part.
+    /// No class, a class that cannot address keys, nothing after the class, or a name too long.
     pub fn parse(name: &str) -> Result<Resource, BadArgument> {
         let key = Resource::key_of(name)?;
         Ok(Resource { name: name.into(), key })
@@ -324,13 +326,15 @@ impl Resource {
 
     fn key_of(name: &str) -> Result<Key, BadArgument> {
         let rule = "a resource is named class:name";
-        let Some((class, _)) = name.split_once(':') else {
+        let Some((class, rest)) = name.split_once(':') else {
             return Err(BadArgument::new("resource", shortened(name), rule));
         };
         if let Err(error) = Class::check(class) {
             return Err(BadArgument::new("resource", shortened(name), format!("{rule}, and {}", error.rule)));
         }
+        // The second form is never shorter, so only an empty part leads to it.
         Key::from_segments("resource", name, name.split(':'))
+            .or_else(|_| Key::from_segments("resource", name, [class, rest].into_iter()))
     }
 
     /// The resource of the record at `key`.
@@ -390,6 +394,13 @@ impl fmt::Display for Resource {
 
 fn is_literal(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || byte == b'-'
+}
+
+/// A name as one segment of a key or a subject.
+pub fn escaped(name: &str) -> String {
+    let mut segment = String::with_capacity(name.len());
+    escape_into(name, &mut segment);
+    segment
 }
 
 fn escape_into(segment: &str, out: &mut String) {
@@ -480,6 +491,10 @@ mod tests {
             ("seat:é", "seat.=C3=A9"),
             ("seat:\u{0}", "seat.=00"),
             ("seat:..", "seat.=2E=2E"),
+            ("seat::", "seat.=3A"),
+            ("seat::a", "seat.=3Aa"),
+            ("seat:a:", "seat.a=3A"),
+            ("seat:a:b::c", "seat.a=3Ab=3A=3Ac"),
         ] {
             let resource = Resource::parse(name).unwrap();
             assert_eq!(resource.key().as_str(), key);
@@ -495,8 +510,6 @@ mod tests {
             ("seat", "class:name"),
             ("seat:", "an empty segment at byte 5"),
             (":a", "a class cannot be empty"),
-            ("seat::a", "an empty segment at byte 5"),
-            ("seat:a:", "an empty segment at byte 7"),
             ("se at:a", "another byte stands at byte 2"),
             ("sé:a", "another byte stands at byte 1"),
         ] {
@@ -547,7 +560,9 @@ mod tests {
             assert!(!Class::seat().filter().selects(key.as_str()) && !Filter::one_segment().selects(key.as_str()));
         }
         assert!(Key::parse("seat.=group").is_err());
-        for name in ["", "a.b", &"a".repeat(65)] {
+        let org = Key::parse("org").unwrap();
+        assert_eq!(KeyPrefix::budget("a.b *").unwrap().key(&org).as_str(), "=budget.a=2Eb=20=2A.org");
+        for name in ["", &"a".repeat(PREFIX_NAME_BYTES_MAX + 1)] {
             assert_eq!(KeyPrefix::budget(name).unwrap_err().what, "budget");
         }
     }
@@ -587,7 +602,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_name_survives_the_trip(handle in "[^:]{1,80}") {
+        fn every_name_survives_the_trip(handle in "(.|:){1,80}") {
             let name = format!("seat:{handle}");
             let resource = Resource::parse(&name).unwrap();
             prop_assert!(resource.key().as_str().bytes().all(|b| is_literal(b) || b == b'=' || b == b'.'));
@@ -596,7 +611,7 @@ mod tests {
         }
 
         #[test]
-        fn two_names_two_keys(a in "[^:]{1,20}", b in "[^:]{1,20}") {
+        fn two_names_two_keys(a in "[a:.]{1,4}|.{1,20}", b in "[a:.]{1,4}|.{1,20}") {
             let key = |h: &str| Resource::parse(&format!("seat:{h}")).unwrap().key().clone();
             prop_assert_eq!(a == b, key(&a) == key(&b));
         }

@@ -36,15 +36,12 @@ impl Scope {
     /// The key of its record: one segment.
     ///
     /// # Errors
-    /// A handle that is empty, too long, or has an empty part between colons.
+    /// A handle that is empty or too long.
     pub fn key(&self) -> Result<Key, BadArgument> {
         match self {
             Scope::Org => Key::from_segments("scope", ORG, once(ORG)),
-            Scope::Seat(handle) => {
-                // A seat's lease splits its name at the colons and refuses empty parts.
-                Key::from_segments("seat", handle, handle.split(':'))?;
-                Key::from_segments("seat", handle, once(&*format!("{SEAT}{handle}")))
-            }
+            Scope::Seat(handle) if handle.is_empty() => Err(BadArgument::new("seat", "", "a name cannot be empty")),
+            Scope::Seat(handle) => Key::from_segments("seat", handle, once(&*format!("{SEAT}{handle}"))),
         }
     }
 

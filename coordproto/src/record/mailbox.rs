@@ -64,8 +64,6 @@ impl Keyed for Mailbox {
 
     /// The handle is one segment, with any content.
     fn key_of(handle: &str) -> Result<Key, BadArgument> {
-        // A seat's lease splits its name at the colons and refuses empty parts, so no seat could own such a mailbox.
-        Key::from_segments("handle", handle, handle.split(':'))?;
         named::key("handle", handle)
     }
 
@@ -142,9 +140,9 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_is_one_segment_and_no_seat_has_an_empty_part() {
+    fn handle_of_any_content_is_one_segment() {
         assert_eq!(Mailbox::key_of("a:b").unwrap().as_str(), "a=3Ab");
-        for bad in ["", ":", "a:", ":a", "a::b", &"a".repeat(2000)] {
+        for bad in ["", &"a".repeat(2000)] {
             assert_eq!(Mailbox::key_of(bad).unwrap_err().what, "handle", "{bad}");
         }
     }

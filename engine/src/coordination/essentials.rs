@@ -97,8 +97,8 @@ impl<S: Store> Coordination<S> {
     /// Each process needs a [name](crate::Connect::node) of its own, as the random default is. A second one with the same name waits
     /// until the first has left, or has been dead for a TTL.
     ///
-    /// A group's name has up to 64 of `A-Z a-z 0-9 _ -`. A group meets no other group or lock.
-    /// A shard's name is any text without an empty part before or after a `:`. A name that is given twice counts once.
+    /// A group's name is any text of 1 to 256 bytes. A group meets no other group or lock.
+    /// A shard's name is any text but the empty one. A name that is given twice counts once.
     ///
     /// ```
     #[doc = include_str!("../../examples/shards.rs")]
@@ -110,7 +110,7 @@ impl<S: Store> Coordination<S> {
     /// Opens a spending limit that all processes share. Set its ceilings on the result, and await it for a [`Budget`](super::Budget).
     ///
     /// Days begin at midnight in `zone`, such as `Europe/Berlin` or `UTC`. The first process stores the zone, and another zone is
-    /// an error. The name has up to 64 of `A-Z a-z 0-9 _ -`. A budget meets no other one, and cannot touch the spend of
+    /// an error. The name is any text of 1 to 256 bytes. A budget meets no other one, and cannot touch the spend of
     /// a Crewlet fleet. For many tenants, use one budget with [accounts](super::Budget::account).
     ///
     /// ```

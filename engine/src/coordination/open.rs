@@ -5,7 +5,7 @@
 use std::sync::{Arc, OnceLock};
 
 use coordproto::answer::BadArgument;
-use coordproto::key::Resource;
+use coordproto::key::{Resource, escaped};
 use coordproto::presence::is_transient;
 use coordproto::slot::{DUTIES, EPOCHS, LEASES, Retention, SLOTS};
 use parking_lot::Mutex;
@@ -76,7 +76,7 @@ impl<S: Store> Coordination<S> {
             has_stable_name: fleet.has_stable_name,
             settings: fleet.settings.clone(),
             leases: fleet.leases.group(terms),
-            broadcast: fleet.store.broadcast().below(&format!("{}.group.{name}", fleet.settings.prefix)),
+            broadcast: fleet.store.broadcast().below(&format!("{}.group.{}", fleet.settings.prefix, escaped(name))),
         };
         Ok(Coordination(Arc::new(parts.assemble(Some(&fleet.keeper))?)))
     }

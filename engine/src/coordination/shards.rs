@@ -15,7 +15,7 @@ use std::time::Duration;
 use coordproto::answer::BadArgument;
 use coordproto::api::ages::Ages;
 use coordproto::company::Placement;
-use coordproto::key::{Key, KeyPrefix, Resource};
+use coordproto::key::{KeyPrefix, Resource};
 use coordproto::slot::{AGE_MIN, DUTY_TTL_MAX};
 use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -181,8 +181,9 @@ struct ShardNames {
 impl ShardNames {
     fn checked(version: u64, names: BTreeSet<String>) -> Result<ShardNames, BadArgument> {
         for name in &names {
-            // The first check counts the bytes of its error from the start of the shard's own name.
-            Key::from_segments("shard", name, name.split(':'))?;
+            if name.is_empty() {
+                return Err(BadArgument::new("shard", "", "a name cannot be empty"));
+            }
             Resource::parse(&format!("seat:{name}"))
                 .map_err(|error| BadArgument::new("shard", name.as_str(), error.rule))?;
         }

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::api::requests::Storage;
 use coordproto::backup::{Cursor, records};
-use coordproto::key::{Class, Key, KeyPrefix, Resource};
+use coordproto::key::{Class, Key, KeyPrefix, Resource, escaped};
 use coordproto::presence::{Presence, is_transient};
 use coordproto::record::hints::HintRecord;
 use coordproto::record::lease::PROTOCOL;
@@ -157,6 +157,9 @@ async fn set_subject(jetstream: &Jetstream, bucket: &str, subject: String) -> Re
     Ok(())
 }
 
+/// The longest name of a group in an older release.
+const OLDER_NAME_BYTES_MAX: usize = 64;
+
 /// The name of an older release's bucket for a `kind` such as `group`.
 fn own_bucket(prefix: &str, kind: &str, name: &str, slot: &Slot) -> String {
     format!("{prefix}-{kind}-{name}_{}", slot.name)
@@ -233,6 +236,10 @@ pub(crate) async fn retire_older_group(
     prefix: &str,
     group: &str,
 ) -> Result<Option<String>, Unknown> {
+    // Earlier releases refused other names, and no bucket can have them.
+    if group.len() > OLDER_NAME_BYTES_MAX || escaped(group) != group {
+        return Ok(None);
+    }
     let store = Nats::new(jetstream.clone(), Storage::File);
     let bucket_of = |slot| own_bucket(prefix, "group", group, slot);
     let Some(leases) = store.open_existing(&bucket_of(&LEASES)).await? else { return Ok(None) };

@@ -63,7 +63,7 @@ async fn outage_is_unknown_and_bad_settings_are_refused() {
     let processes = Processes::new();
     let link = processes.link();
     let node = processes.open_over("a", &link).await;
-    for (name, zone) in [("", "UTC"), ("a.b", "UTC"), ("models", "Mars/Base")] {
+    for (name, zone) in [("", "UTC"), ("models", "Mars/Base")] {
         assert!(matches!(node.budget(name, zone).await, Err(Error::BadArgument(_))), "{name} {zone}");
     }
     let blames = |error: Option<Error>, argument: &str| matches!(error, Some(Error::BadArgument(error)) if error.what == argument);

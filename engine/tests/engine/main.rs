@@ -17,6 +17,7 @@ mod finished;
 mod jetstream;
 mod lost_store;
 mod metrics;
+mod names;
 mod processes;
 mod renewals;
 mod runtime;

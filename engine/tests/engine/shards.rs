@@ -300,7 +300,7 @@ async fn second_process_with_the_same_name_waits_for_the_first() {
 async fn invalid_group_names_ttl_and_version_are_refused() {
     let processes = Processes::new();
     let node = processes.open("a").await;
-    assert!(matches!(node.shards("a b", 0..1).await, Err(Error::BadArgument(_))));
+    assert!(matches!(node.shards("", 0..1).await, Err(Error::BadArgument(_))));
     assert!(matches!(node.shards("orders", [""]).await, Err(Error::BadArgument(_))));
     assert!(matches!(node.shards("orders", 0..1).ttl(Duration::ZERO).await, Err(Error::BadArgument(_))));
     assert!(matches!(node.shards("orders", 0..1).ttl(DUTY_TTL_MAX + SECOND).await, Err(Error::BadArgument(_))));

@@ -232,7 +232,7 @@ pub async fn bad_arguments_are_refused_before_any_write<S: Store>(t: Fixture<S>)
         assert!(matches!(leases.claim(&bad).await, Err(Error::BadArgument(_))), "{}", bad.resource);
     }
     assert!(Class::parse(&"x".repeat(KEY_BYTES_MAX)).is_err(), "a class too long to have a member");
-    for name in ["", "seat", "seat:", "seat::a", ":a", "se at:a", "*:a", &format!("seat:{}", "x".repeat(5_000))] {
+    for name in ["", "seat", "seat:", ":a", "se at:a", "*:a", &format!("seat:{}", "x".repeat(5_000))] {
         assert!(Resource::parse(name).is_err(), "{name:?}");
     }
     // No rollback runs later either.

@@ -207,7 +207,7 @@ pub async fn an_unreadable_mailbox_is_unknown<S: Store>(t: Fixture<S>) {
 pub async fn a_bad_mailbox_is_refused_before_anything_is_asked<S: Store>(t: Fixture<S>) {
     let (store, asked) = counted(&t);
     let m = mailboxes(&store, &t).await;
-    for handle in ["", ":", "a:", ":a", "a::b", &"a".repeat(5000), &"é".repeat(256)] {
+    for handle in ["", &"a".repeat(5000), &"é".repeat(256)] {
         assert_refused(m.get(handle).await, "handle");
         assert_refused(m.create(&present(handle)).await, "handle");
         assert_refused(m.update(&present(handle), 1).await, "handle");

@@ -198,7 +198,7 @@ pub async fn handles_are_kept_to_the_byte_or_refused<S: Store>(t: Fixture<S>) {
         Fault::None
     });
     let p = SeatPauses::open(&store, &t.settings()).await.expect("the bucket opens");
-    for handle in ["", ":", "a:", ":a", "a::b", &"a".repeat(5000), &"é".repeat(256)] {
+    for handle in ["", &"a".repeat(5000), &"é".repeat(256)] {
         for refused in [
             p.create(&pause(handle, "ada")).await.map(drop),
             p.resume(handle, 1).await.map(drop),

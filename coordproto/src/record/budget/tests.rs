@@ -84,15 +84,16 @@ fn a_scope_is_one_segment_and_comes_back_byte_for_byte() {
         (seat("org"), "seat=3Aorg"),
         (seat("A.B"), "seat=3AA=2EB"),
         (seat("a:b"), "seat=3Aa=3Ab"),
+        (seat("::1"), "seat=3A=3A=3A1"),
         (seat("é *"), "seat=3A=C3=A9=20=2A"),
     ] {
         let key = scope.key().unwrap();
         assert_eq!((key.as_str(), Scope::of(&key)), (want, Some(scope)));
     }
-    for handle in ["", ":", "a:", "a::b", &"a".repeat(5000)] {
+    for handle in ["", &"a".repeat(5000)] {
         assert_eq!(seat(handle).key().unwrap_err().what, "seat", "{handle}");
     }
-    for raw in ["alpha", "org.a", "seat=3A", "seat=3Aa.b", "seat.a", "seat=3Aa=3A"] {
+    for raw in ["alpha", "org.a", "seat=3A", "seat=3Aa.b", "seat.a"] {
         assert_eq!(Scope::of(&Key::parse(raw).unwrap()), None, "{raw}");
     }
 }

@@ -37,9 +37,10 @@ fn decoded(segment: &str) -> Option<String> {
 }
 
 fn as_name(name: &str) {
-    let want = encoded(name.split(':'));
+    let segments = if name.split(':').any(str::is_empty) { 2 } else { usize::MAX };
+    let want = encoded(name.splitn(segments, ':'));
     let has_class = name.split_once(':').is_some_and(|(class, _)| class.bytes().all(is_plain));
-    let is_sound = has_class && !name.split(':').any(str::is_empty) && want.len() <= KEY_BYTES_MAX;
+    let is_sound = has_class && !name.splitn(2, ':').any(str::is_empty) && want.len() <= KEY_BYTES_MAX;
     let resource = Resource::parse(name);
     assert_eq!(resource.is_ok(), is_sound, "{resource:?}");
     let Ok(resource) = resource else { return };

@@ -187,7 +187,7 @@ async fn wait_says_how_long_the_holder_may_work_and_ends_with_its_client() {
         ("/leases/%77orker%3Adrain/acquire", json!({}), 400, "reserved_class"),
         ("/leases/node:n1/renew", proof.clone(), 400, "reserved_class"),
         ("/leases/node:n1/release", proof, 400, "reserved_class"),
-        ("/leases/a::b/acquire", json!({}), 400, "bad_argument"),
+        ("/leases/a:/acquire", json!({}), 400, "bad_argument"),
         ("/leases/b/acquire", json!({"ttl_ms": 30}), 400, "bad_argument"),
         ("/leases/b/acquire", json!({"ttl": 30}), 422, "bad_request"),
         ("/leases/b/acquire?wait=soon", json!({}), 400, "bad_request"),

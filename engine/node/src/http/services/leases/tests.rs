@@ -147,7 +147,7 @@ fn classes_of_the_fleet_are_refused_in_every_spelling() {
     for name in ["seat:a", "node:n1", "worker:drain", "worker:a:b", "SEAT:a", "Worker:x"] {
         assert!(matches!(Name::parse(name), Err(LeaseError::Reserved(_))), "{name}");
     }
-    for name in ["", ":seat:a", "seat.a:b", "se=61t:a", " seat:a", "se%61t:a", "*:a", ">:a", "lock:", "lock::a"] {
+    for name in ["", ":seat:a", "seat.a:b", "se=61t:a", " seat:a", "se%61t:a", "*:a", ">:a", "lock:"] {
         assert!(matches!(Name::parse(name), Err(LeaseError::Store(Error::BadArgument(_)))), "{name}");
     }
     let key = |name| Name::parse(name).unwrap().0.key().to_string();

@@ -1,6 +1,7 @@
 //! Messages to every process that listens now. Nothing stores them, and a message may be lost.
 //!
-//! Uses the broker's core subjects, or a list of listeners in memory. Every subject begins with the fleet's prefix.
+//! Uses the broker's core subjects, or a list of listeners in memory. Every subject begins with the fleet's prefix, and then
+//! names the JetStream domain of its store, if that has one.
 //! Tests: in this file, and `tests/src/cases/coordination.rs`.
 
 use std::sync::Arc;
@@ -22,6 +23,8 @@ const WAITING: usize = 1024;
 #[derive(Clone)]
 pub struct Broadcast {
     prefix: Arc<str>,
+    /// What [`domain_token`] says about the store.
+    domain: Arc<str>,
     medium: Medium,
 }
 
@@ -92,25 +95,26 @@ impl Reconnects {
 }
 
 impl Broadcast {
-    /// Messages over the broker's connection.
-    pub(crate) fn nats(jetstream: Jetstream) -> Broadcast {
-        Broadcast { prefix: "".into(), medium: Medium::Nats(jetstream) }
+    /// Messages over the broker's connection, among the processes whose store is in this domain.
+    pub(crate) fn nats(jetstream: Jetstream, domain: Option<&str>) -> Broadcast {
+        let domain = Arc::<str>::from(domain_token(domain));
+        Broadcast { prefix: domain.clone(), domain, medium: Medium::Nats(jetstream) }
     }
 
     /// Messages between the clones of this value.
     pub fn memory() -> Broadcast {
-        Broadcast { prefix: "".into(), medium: Medium::Memory(Listeners::default()) }
+        Broadcast { prefix: "".into(), domain: "".into(), medium: Medium::Memory(Listeners::default()) }
     }
 
     #[cfg(feature = "simulation")]
     pub(crate) fn simulated(listeners: Listeners, link: Arc<dyn Carrier>) -> Broadcast {
-        Broadcast { prefix: "".into(), medium: Medium::Simulated(listeners, link) }
+        Broadcast { prefix: "".into(), domain: "".into(), medium: Medium::Simulated(listeners, link) }
     }
 
     /// The same listeners, with subjects below `prefix`.
     #[must_use]
     pub fn below(self, prefix: &str) -> Broadcast {
-        Broadcast { prefix: format!("{prefix}.").into(), ..self }
+        Broadcast { prefix: format!("{prefix}.{}", self.domain).into(), ..self }
     }
 
     /// Whether the connection is up.
@@ -312,6 +316,12 @@ impl Listener {
             Source::Memory(receiver) => receiver.recv().await.map(|(subject, message)| (name(&subject), message)),
         }
     }
+}
+
+/// The token of a subject that names a domain, with its dot. Leaf nodes keep the streams of their domains apart, but pass on
+/// every other message of the account.
+pub(crate) fn domain_token(domain: Option<&str>) -> String {
+    domain.map_or_else(String::new, |domain| format!("@{domain}."))
 }
 
 fn received(tally: &Tally, message: async_nats::Message) -> Message {

@@ -144,6 +144,19 @@ impl Info {
         Ok(std::iter::once(leader).chain(reply.cluster.into_iter().flat_map(|group| group.replicas)).collect())
     }
 
+    /// The JetStream domain of the servers that store the stream.
+    ///
+    /// # Errors
+    /// When this build cannot read it.
+    pub fn domain(&self) -> Result<Option<String>, Garbage> {
+        #[derive(serde::Deserialize)]
+        struct Reply {
+            domain: Option<String>,
+        }
+        let reply: Reply = serde_json::from_slice(&self.reply).map_err(|_| Garbage("a domain that cannot be read"))?;
+        Ok(reply.domain.filter(|domain| !domain.is_empty()))
+    }
+
     /// The two durations of a bucket whose seats are bound.
     pub fn ages(&self) -> Option<Ages> {
         Ages::read(&self.reply[self.config.clone()])

@@ -12,6 +12,9 @@ use super::requests::StreamConfig;
 /// "JetStream not enabled for account". Every request of the account gets it.
 pub const NO_JETSTREAM: u16 = 10039;
 
+/// "replicas > 1 not supported in non-clustered mode".
+pub const NOT_CLUSTERED: u16 = 10074;
+
 /// A failed placement whose only cause is storage. The server appends each further cause, such as a peer that is offline.
 const NO_ROOM_IN_CLUSTER: &str = "no suitable peers for placement, insufficient storage";
 
@@ -25,6 +28,19 @@ pub struct Lasting {
     pub description: String,
     /// What the operator can do.
     pub remedy: &'static str,
+    /// The client's setting that the remedy changes.
+    pub setting: Option<BucketSetting>,
+}
+
+/// A setting with which a client opens its buckets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BucketSetting {
+    /// The number of replicas.
+    Replicas,
+    /// The first part of every bucket's name.
+    Prefix,
+    /// The limit of a bucket's size.
+    Size,
 }
 
 impl fmt::Display for Lasting {
@@ -48,23 +64,23 @@ struct Error {
 pub fn refusal(config: &StreamConfig, payload: &[u8]) -> Option<Lasting> {
     let Ok(Refused { error: Error { err_code, description } }) = serde_json::from_slice(payload) else { return None };
     let lacks_room = matches!(err_code, 10028 | 10047) || (err_code == 10005 && description == NO_ROOM_IN_CLUSTER);
-    let remedy = match err_code {
-        10027 => "Raise max_streams of the account: a fleet has 24 buckets",
-        10113 => "Give the buckets a size (stream.bucket_mib)",
-        10122 => "Lower the size of the bucket (stream.bucket_mib), or raise the limit of the account",
-        10002 => "Raise the storage limit of the account",
+    let (remedy, setting) = match err_code {
+        10027 => ("Raise max_streams of the account: each bucket is a stream", None),
+        10113 => ("Give the buckets a size", Some(BucketSetting::Size)),
+        10122 => ("Lower the size of the bucket, or raise the limit of the account", Some(BucketSetting::Size)),
+        10002 => ("Raise the storage limit of the account", None),
         // Without a size, the stream reserves nothing. The member's disk is then full, and that can pass.
         _ if lacks_room && config.max_bytes > 0 => {
-            "Lower the sizes of the buckets (stream.bucket_mib), or raise the storage limit"
+            ("Lower the sizes of the buckets, or raise the storage limit", Some(BucketSetting::Size))
         }
-        NO_JETSTREAM => "Enable JetStream for the account",
-        10120 => "Give the account JetStream limits for this number of replicas",
-        10074 => "Use one replica (stream.replicas), or a cluster",
-        10065 => "Use another prefix (stream.prefix), or change the stream that stores these subjects",
-        10052 => "Change the setting that the server names",
+        NO_JETSTREAM => ("Enable JetStream for the account", None),
+        10120 => ("Give the account JetStream limits for this number of replicas", None),
+        NOT_CLUSTERED => ("Use one replica, or a cluster", Some(BucketSetting::Replicas)),
+        10065 => ("Use another prefix, or change the stream that stores these subjects", Some(BucketSetting::Prefix)),
+        10052 => ("Change the setting that the server names", None),
         _ => return None,
     };
-    Some(Lasting { err_code, description, remedy })
+    Some(Lasting { err_code, description, remedy, setting })
 }
 
 /// The server's words, if it refuses a write because of the account's limit (10002), or the stream's limit or store (10077).
@@ -94,7 +110,6 @@ mod tests {
     fn account_limit_lasts_and_keeps_the_words_of_the_server() {
         let text = refused(10027, -1).unwrap().to_string();
         assert!(text.starts_with("the server refuses it: words (error 10027). Raise max_streams"), "{text}");
-        assert!(text.contains(&format!("{} buckets", crate::slot::SLOTS.len())), "{text}");
     }
 
     #[test]

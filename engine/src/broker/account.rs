@@ -12,6 +12,9 @@ use super::access::{Access, Auth, Tls};
 use super::secret::Secret;
 use super::trust::Trust;
 
+/// The prefix of the buckets, unless a setting changes it. An embedded cluster has no such setting.
+pub(crate) const DEFAULT_PREFIX: &str = "crewlet";
+
 /// The longest domain or prefix, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 /// The length of an nkey seed.
@@ -130,7 +133,7 @@ impl Access {
 
     /// The first part of every bucket's name.
     pub fn prefix(&self) -> &str {
-        self.account.prefix.as_deref().unwrap_or("crewlet")
+        self.account.prefix.as_deref().unwrap_or(DEFAULT_PREFIX)
     }
 
     /// The size of each limited bucket, by the name of its slot.

@@ -56,6 +56,7 @@ use std::time::Duration;
 use coordproto::answer::BadArgument;
 
 pub use access::{Access, AccessError, Auth, ClientCertificate, Tls};
+pub(crate) use account::DEFAULT_PREFIX;
 pub use cluster::Cluster;
 pub use damage::Damage;
 pub use disk_probe::DiskProbe;

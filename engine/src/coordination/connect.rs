@@ -7,16 +7,20 @@ use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
+use coordproto::answer::BadArgument;
 use coordproto::api::requests::Storage;
 use coordproto::slot::{Retention, SLOTS};
 
 use super::open::Opening;
 use super::{Coordination, Error, Options};
-use crate::broker::{self, Access, Cluster, Tls};
+use crate::broker::{self, Access, Cluster, DEFAULT_PREFIX, Tls};
 use crate::env::Env;
-use crate::jetstream::{self, ConnectError, Jetstream};
-use crate::store::nats::Nats;
+use crate::jetstream::{self, ConnectError, Jetstream, Roaming};
+use crate::store::nats::{Nats, SettingNames};
 use crate::store::{BucketSpec, OpenError, Store};
+
+/// A member that has just started can deny a bucket that exists. So a second denial must follow after this time.
+const DENIAL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The settings of a connection. Await it to connect.
 #[must_use = "await it to connect"]
@@ -28,6 +32,7 @@ pub struct Connect {
     connect_within: Duration,
     is_leases_only: bool,
     is_on_callers_runtime: bool,
+    setting_names: &'static SettingNames,
     options: Options,
 }
 
@@ -38,7 +43,7 @@ enum To {
 }
 
 /// Connects to a NATS. The URL may contain a user and a password. Separate several URLs by commas, as `crewlet broker`
-/// prints them.
+/// prints them. The connection then also leaves a server that is cut off from the others.
 ///
 /// ```no_run
 /// # async fn connected() -> Result<(), engine::Error> {
@@ -65,7 +70,7 @@ pub fn embedded() -> Connect {
 impl Connect {
     fn to(to: To) -> Connect {
         let lease_ttl = Retention::default().lease_ttl;
-        let options = Options { node: None, prefix: "crewlet".to_owned(), replicas: 1, lease_ttl };
+        let options = Options { node: None, prefix: DEFAULT_PREFIX.to_owned(), replicas: 1, lease_ttl };
         Connect {
             to,
             credentials: None,
@@ -74,6 +79,7 @@ impl Connect {
             connect_within: Duration::from_secs(10),
             is_leases_only: false,
             is_on_callers_runtime: false,
+            setting_names: &SettingNames::OF_LIBRARY,
             options,
         }
     }
@@ -96,13 +102,14 @@ impl Connect {
         self
     }
 
-    /// How many replicas the buckets have: 1, 3 or 5. Default: 3 in a cluster and in a JetStream domain, else 1.
+    /// How many replicas the buckets have: 1, 3 or 5. Default: 3 in a cluster, else 1.
     pub fn replicas(mut self, replicas: u8) -> Connect {
         self.replicas = Some(replicas);
         self
     }
 
-    /// The first part of every bucket's name. Default: `crewlet`.
+    /// The first part of every bucket's name. Default: `crewlet`, which is also the prefix of a cluster that [`Access::join`]
+    /// reaches.
     pub fn prefix(mut self, prefix: impl Into<String>) -> Connect {
         self.options.prefix = prefix.into();
         self
@@ -139,6 +146,13 @@ impl Connect {
         self
     }
 
+    /// Names the settings in errors as a node's file or a command does. It is no part of the promised API.
+    #[doc(hidden)]
+    pub fn setting_names(mut self, names: &'static SettingNames) -> Connect {
+        self.setting_names = names;
+        self
+    }
+
     async fn open(self) -> Result<Coordination, Error> {
         let Connect {
             to,
@@ -148,6 +162,7 @@ impl Connect {
             connect_within,
             is_leases_only,
             is_on_callers_runtime,
+            setting_names,
             mut options,
         } = self;
         let env = Env::system();
@@ -174,15 +189,19 @@ impl Connect {
         if broker::is_supported(&server.version) != Some(true) {
             return Err(Error::ServerVersion { version: server.version });
         }
-        // The connected server says nothing about another domain. A lone server there refuses three replicas by name.
-        let may_be_cluster = server.cluster.is_some() || access.domain().is_some();
+        // The connected server says nothing about streams that other servers store.
+        let may_be_cluster = server.cluster.is_some() || !server.has_jetstream || access.domain().is_some();
         // The members choose the settings of their buckets, so a client that joins them demands none.
         options.replicas = replicas.unwrap_or_else(|| if may_be_cluster && !access.is_join() { 3 } else { 1 });
-        let mut store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes());
+        let mut store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes()).naming(setting_names);
+        if replicas.is_none() {
+            store = store.accepting_lone_server();
+        }
         if access.is_join() {
             store = store.joining(&options.prefix);
             // A pool that asked for all buckets while it waits would keep the members from starting.
             let last = BucketSpec::of(SLOTS[SLOTS.len() - 1], &options.prefix, options.lease_ttl, 1);
+            Box::pin(check_joined_prefix(&store, &options.prefix, &last)).await?;
             // The opening of all buckets reports any other error.
             if let Err(OpenError::Unknown(unknown)) = Box::pin(store.open(&last)).await {
                 return Err(unknown.into());
@@ -195,7 +214,25 @@ impl Connect {
 
 async fn dial(env: Env, access: Access, link: jetstream::Options) -> Result<Jetstream, Error> {
     let base = access.connect_options().await?;
-    Ok(Box::pin(Jetstream::open(access.is_join(), access.domain(), env, access.urls(), base, link)).await?)
+    let roaming =
+        if access.is_join() { Some(Roaming::Members) } else { (access.urls().len() > 1).then_some(Roaming::Listed) };
+    Ok(Box::pin(Jetstream::open(roaming, access.domain(), env, access.urls(), base, link)).await?)
+}
+
+/// A client that joins a cluster creates no bucket, and the members create only their own. So it must not wait for others.
+async fn check_joined_prefix(store: &Nats, prefix: &str, bucket: &BucketSpec) -> Result<(), Error> {
+    if prefix == DEFAULT_PREFIX {
+        return Ok(());
+    }
+    bucket.check()?;
+    for pause in [Duration::ZERO, DENIAL_INTERVAL] {
+        store.jetstream().env().sleep(pause).await;
+        if store.open_existing(&bucket.name).await?.is_some() {
+            return Ok(());
+        }
+    }
+    let rule = format!("the fleet has the prefix {DEFAULT_PREFIX:?}, and a client that joins it creates no buckets");
+    Err(BadArgument::new("prefix", prefix, rule).into())
 }
 
 impl IntoFuture for Connect {

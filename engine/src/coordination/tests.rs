@@ -10,7 +10,8 @@ async fn outage_of_the_broker_is_one_warning() {
     let env = Env::system();
     let settings = crate::broker::Settings { ready_within: Duration::from_secs(60), ..crate::broker::Settings::new(1) };
     let broker = crate::broker::Cluster::start(settings, env.clone()).await.unwrap();
-    let program = crate::connect_to(broker.access().clone()).leases_only().await.unwrap();
+    // The log has only the events of this thread.
+    let program = crate::connect_to(broker.access().clone()).on_callers_runtime().leases_only().await.unwrap();
     let (log, _logged) = Log::begin();
     broker.members()[0].kill().await.unwrap();
     // The client tries to reconnect several times while this call waits.

@@ -22,7 +22,7 @@ use super::flow::{Flow, PUBLISHES, REQUESTS};
 use super::lame_duck::{Held, Mover};
 use super::reply_router::{Link, ReplyRouter};
 use super::resend::ResendLimit;
-use super::roaming;
+use super::roaming::Roaming;
 use super::traffic::{Tally, Traffic};
 use crate::bursts::Bursts;
 use crate::clocks::Clocks;
@@ -66,6 +66,8 @@ pub struct Server {
     pub version: String,
     /// The cluster it belongs to, if any.
     pub cluster: Option<String>,
+    /// Whether it stores streams itself.
+    pub has_jetstream: bool,
 }
 
 /// Why there is no connection.
@@ -154,12 +156,12 @@ impl Jetstream {
         base: ConnectOptions,
         options: Options,
     ) -> Result<Jetstream, ConnectError> {
-        Jetstream::open(false, domain, env, urls, base, options).await
+        Jetstream::open(None, domain, env, urls, base, options).await
     }
 
-    /// A connection that `roams` tries the servers in turn, and also leaves one through which no write succeeds.
+    /// With `roaming`, the connection tries the servers in turn, and also leaves one through which no leader answers.
     pub(crate) async fn open(
-        roams: bool,
+        roaming: Option<Roaming>,
         domain: Option<&str>,
         env: Env,
         urls: &[String],
@@ -200,8 +202,10 @@ impl Jetstream {
                 let client = client_name.clone();
                 async move { hear(desk.as_deref(), &client, &event) }
             });
-        let (base, refusals) =
-            if roams { (roaming::in_turn(base, &env, is_dropped), addresses.len()) } else { (base, 1) };
+        let (base, refusals) = match roaming {
+            Some(roaming) => (roaming.in_turn(base, &env, is_dropped), addresses.len()),
+            None => (base, 1),
+        };
         let client = first_connection(&env, &addresses, base, &options, urls, refusals).await?;
         // Every request and reply contains this id. The system's randomness makes it unique to this connection.
         let own = RandomState::new().hash_one(client.server_info().client_id) >> 16;
@@ -222,8 +226,8 @@ impl Jetstream {
         let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain };
         let flow = Flow::new(env.clone());
         Ok(Jetstream(Arc::new(Inner {
-            _roamer: roams
-                .then(|| tasks::spawn(roaming::run(env.clone(), client.clone(), addresses, flow.stalled.clone()))),
+            _roamer: roaming
+                .map(|roaming| tasks::spawn(roaming.run(env.clone(), client.clone(), addresses, flow.stalled.clone()))),
             domain_api: domain.map(|domain| format!("$JS.{domain}.API.").into()),
             bursts: Bursts::on_wall_clock(env.clone()),
             flow,
@@ -293,7 +297,7 @@ impl Jetstream {
     /// The connected broker, as it describes itself.
     pub fn server(&self) -> Server {
         let info = self.0.client.server_info();
-        Server { version: info.version, cluster: info.cluster }
+        Server { version: info.version, cluster: info.cluster, has_jetstream: info.jetstream }
     }
 
     /// The clock and randomness of this connection.

@@ -32,6 +32,9 @@ pub(super) const PUBLISHES: usize = 1024;
 /// The most bytes of a lane's requests and their expected replies. A server drops a client with 64 MiB of unread replies.
 const BYTES: usize = 16 << 20;
 
+/// Renewals can always have one in this many places of a lane, also beyond its limits.
+const RESERVED_PART: usize = 8;
+
 const PRIORITIES: [Priority; 4] = [Priority::Renewal, Priority::Work, Priority::Claim, Priority::Listing];
 
 /// The flow control of one connection.
@@ -40,7 +43,7 @@ pub(super) struct Flow {
     streams: Mutex<HashMap<Box<str>, Arc<Stream>>>,
     pressure: Mutex<Pressure>,
     pub(super) distance: Distance,
-    /// Signals that all writes to a stream have failed for [`STALLED_AFTER`].
+    /// Signals that all writes to a stream, or all reads, have failed for [`STALLED_AFTER`].
     pub(super) stalled: Arc<Notify>,
 }
 
@@ -85,7 +88,10 @@ impl Lane {
             Priority::Listing => level * 3,
         };
         let requests: usize = self.requests.iter().sum();
-        let fits = requests == 0 || requests < self.most >> halvings && self.bytes + bytes <= BYTES >> halvings;
+        let has_room = requests < self.most >> halvings && self.bytes + bytes <= BYTES >> halvings;
+        // A blocked program keeps the places of its requests, although they have their replies.
+        let is_reserved = priority == Priority::Renewal && self.requests[priority as usize] < self.most / RESERVED_PART;
+        let fits = requests == 0 || has_room || is_reserved;
         if fits {
             self.requests[priority as usize] += 1;
             self.bytes += bytes;
@@ -233,10 +239,7 @@ impl Permit<'_> {
             let queued = if self.ticket.0 == Priority::Work { self.granted.since(self.asked) } else { Duration::ZERO };
             let now = self.flow.env.now();
             let mut leader = self.stream.leader.lock();
-            leader.answered_at = Some(now);
-            if self.kind == Kind::Publish {
-                leader.write_answered(now);
-            }
+            leader.note_reply(self.kind == Kind::Publish, now);
             if self.ticket.0 == Priority::Work {
                 leader.reply_to_work(now.since(self.asked), now);
             }
@@ -252,12 +255,22 @@ impl Permit<'_> {
 
     /// Notes that the request got no usable reply.
     pub(super) fn failed(&self, cause: &Cause) {
-        let now = self.flow.env.now();
-        let mut leader = self.stream.leader.lock();
         // Another member would pass on the same refusal.
         let is_unreached = matches!(cause, Cause::Timeout | Cause::NoResponders | Cause::Leaderless);
-        if self.kind == Kind::Publish && is_unreached && leader.write_failed(self.granted, now) >= STALLED_AFTER {
-            leader.failing = None;
+        if !is_unreached || !self.is_quick() {
+            return;
+        }
+        let now = self.flow.env.now();
+        let any_reply_at = self.flow.pressure.lock().replied_at;
+        let is_write = self.kind == Kind::Publish;
+        // Busy brokers let reads of one stream starve, while they answer other requests.
+        if !is_write && any_reply_at > Some(self.granted) {
+            return;
+        }
+        let mut leader = self.stream.leader.lock();
+        let failures = leader.failures(is_write);
+        if failures.add(self.granted, any_reply_at, now) >= STALLED_AFTER {
+            failures.end(now);
             self.flow.stalled.notify_waiters();
         }
     }

@@ -11,6 +11,7 @@
 //! - A full scan returns one replica's records, but not of one instant.
 //! - A lost connection ends every pending request at once, as unknown. Without a connection, nothing is sent or queued.
 //! - When the server announces its stop, the connection moves to another one between two requests; see `lame_duck`.
+//! - With several servers, it leaves one through which no leader answers; see `roaming`.
 //! - A payload that is too large for the broker is refused here. The broker would close the connection.
 //! - Requests and bytes in flight are limited, and urgent requests go first; see `flow`.
 //! - A dropped request leaves nothing behind. Its late reply reaches no other request.
@@ -52,5 +53,6 @@ pub use full_scan::FullScan;
 pub use message::Asked;
 pub use publish::{Tombstone, Write};
 pub use reply_router::Link;
+pub(crate) use roaming::Roaming;
 pub(crate) use traffic::Tally;
 pub use traffic::Traffic;

@@ -1,6 +1,6 @@
-//! Moves a client between the members of an embedded cluster. A member that is cut off from the others still answers pings.
+//! Moves a connection away from a server that reaches no leader. A server that is cut off from the others still answers pings.
 //!
-//! Uses `async_nats`. Tests: in this file, and `engine/node/tests/node/client_nodes.rs`.
+//! Uses `async_nats`. Tests: in this file, `tests/tests/cluster/roaming.rs` and `engine/node/tests/node/client_nodes.rs`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use super::connection::SPREAD;
 use crate::env::Env;
 
-/// How long all writes to a bucket fail before a client leaves its member. An election takes up to 9 s.
+/// How long all writes to a bucket, or all reads, fail before a client leaves its server. An election takes up to 9 s.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10);
 
 /// The wait grows with each round in which all members failed, up to this factor. A revoked pool fails for ever.
@@ -21,21 +21,58 @@ const SLOWDOWN_MAX: usize = 8;
 /// The library has no event for an announcement. Looking at the last one sends nothing.
 const REMEMBER_EVERY: Duration = Duration::from_secs(1);
 
-/// Dials the members in turn, from a random one. The library would prefer the one that it has just left.
-pub(super) fn in_turn(
-    options: ConnectOptions,
-    env: &Env,
-    is_dropped: impl Fn() -> bool + Send + Sync + 'static,
-) -> ConnectOptions {
-    let dials = Mutex::new(Dials { next: env.random() as usize, ..Dials::default() });
-    let env = env.clone();
-    options.reconnect_to_server_callback(move |pool, greeting| {
-        let dial = |(index, wait): (usize, Duration)| ReconnectToServer {
-            addr: pool[index].addr.clone(),
-            delay: Some(if is_dropped() { Duration::MAX } else { env.jitter(wait) }),
-        };
-        std::future::ready(dials.lock().choose(pool.len(), greeting).map(dial))
-    })
+/// The servers among which a connection moves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Roaming {
+    /// Those that its caller has listed. An announced address may be another name of the server that it leaves.
+    Listed,
+    /// The members of an embedded cluster, also those that were only announced.
+    Members,
+}
+
+impl Roaming {
+    /// Dials the servers in turn, from a random one. The library would prefer the one that it has just left.
+    pub(super) fn in_turn(
+        self,
+        options: ConnectOptions,
+        env: &Env,
+        is_dropped: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> ConnectOptions {
+        let dials = Mutex::new(Dials { next: env.random() as usize, ..Dials::default() });
+        let env = env.clone();
+        options.reconnect_to_server_callback(move |mut pool, greeting| {
+            pool.retain(|server| self == Roaming::Members || !server.is_discovered);
+            let dial = dials.lock().choose(pool.len(), greeting).and_then(|Dial { index, failed_rounds }| {
+                let delay = match (self, failed_rounds) {
+                    // The connection's usual delay applies.
+                    (_, 0) => None,
+                    // The library's own choice includes the announced servers.
+                    (Roaming::Listed, _) => return None,
+                    (Roaming::Members, _) if is_dropped() => Some(Duration::MAX),
+                    (Roaming::Members, _) => Some(env.jitter(SPREAD * failed_rounds.min(SLOWDOWN_MAX) as u32)),
+                };
+                Some(ReconnectToServer { addr: pool[index].addr.clone(), delay })
+            });
+            std::future::ready(dial)
+        })
+    }
+
+    /// Runs beside a connection that was opened with these addresses.
+    pub(super) async fn run(self, env: Env, client: Client, addresses: Vec<ServerAddr>, stalled: Arc<Notify>) {
+        let leave = leave_stalled(&env, &client, &stalled);
+        match self {
+            Roaming::Listed => leave.await,
+            Roaming::Members => _ = tokio::join!(leave, remember_members(&env, &client, addresses)),
+        }
+    }
+}
+
+/// One attempt to connect.
+struct Dial {
+    /// The place of its address.
+    index: usize,
+    /// How often all addresses have failed since the last connection.
+    failed_rounds: usize,
 }
 
 /// Counts the dials since the last connection. The library's own counts leave out a name that does not resolve.
@@ -48,20 +85,14 @@ struct Dials {
 }
 
 impl Dials {
-    /// Which of the addresses to dial, and the longest wait before that.
-    fn choose(&mut self, addresses: usize, last: ServerInfo) -> Option<(usize, Duration)> {
+    fn choose(&mut self, addresses: usize, last: ServerInfo) -> Option<Dial> {
         let connection = (last.server_id, last.client_id);
         self.failed = if connection == self.connection { self.failed + 1 } else { 0 };
         self.next = self.next.wrapping_add(1);
         self.connection = connection;
-        let rounds = self.failed.checked_div(addresses)?.clamp(1, SLOWDOWN_MAX);
-        Some((self.next % addresses, SPREAD * rounds as u32))
+        let failed_rounds = self.failed.checked_div(addresses)?;
+        Some(Dial { index: self.next % addresses, failed_rounds })
     }
-}
-
-/// Runs beside a connection that was opened with the addresses `members`.
-pub(super) async fn run(env: Env, client: Client, members: Vec<ServerAddr>, stalled: Arc<Notify>) {
-    tokio::join!(remember_members(&env, &client, members), leave_stalled(&env, &client, &stalled));
 }
 
 /// Keeps each announced member among the addresses to dial. The library forgets those that its server no longer announces,
@@ -98,11 +129,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dials_go_round_and_slow_down_until_a_connection_succeeds() {
+    fn dials_go_round_and_count_the_failed_rounds_until_a_connection_succeeds() {
         let mut dials = Dials::default();
-        let mut after = |client_id| dials.choose(2, ServerInfo { client_id, ..ServerInfo::default() }).unwrap();
-        let expected = [(1, 1), (0, 1), (1, 1), (0, 1), (1, 2), (0, 2), (1, 3), (0, 1)];
-        assert_eq!([7, 7, 7, 7, 7, 7, 7, 8].map(&mut after), expected.map(|(index, factor)| (index, SPREAD * factor)));
-        assert_eq!([8; 99].map(after)[98].1, SPREAD * 8);
+        let after = |client_id| {
+            let dial = dials.choose(2, ServerInfo { client_id, ..ServerInfo::default() }).unwrap();
+            (dial.index, dial.failed_rounds)
+        };
+        let expected = [(1, 0), (0, 0), (1, 1), (0, 1), (1, 2), (0, 2), (1, 3), (0, 0)];
+        assert_eq!([7, 7, 7, 7, 7, 7, 7, 8].map(after), expected);
     }
 }

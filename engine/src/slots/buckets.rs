@@ -125,7 +125,10 @@ impl fmt::Display for BootError {
         if let [error @ OpenError::OlderProcess { .. }] = &self.failed[..] {
             return write!(f, "{error}");
         }
-        write!(f, "{} of {} buckets cannot be used", self.failed.len(), SLOTS.len())?;
+        match self.failed.len() {
+            1 => write!(f, "one of the buckets cannot be used")?,
+            count => write!(f, "{count} buckets cannot be used")?,
+        }
         // An account's limit refuses many buckets with the same words.
         let same_rule = |a: &OpenError, b: &OpenError| matches!((a, b), (OpenError::BadArgument(a), OpenError::BadArgument(b)) if a.rule == b.rule);
         self.failed.chunk_by(same_rule).try_for_each(|alike| match alike.len() - 1 {
@@ -243,10 +246,7 @@ mod tests {
         assert!(dark.is_retriable(), "{dark}");
         assert_eq!(
             dark.to_string(),
-            format!(
-                "2 of {} buckets cannot be used; open b_leases: unknown: no answer in time; open b_budgets: unknown: no answer in time",
-                SLOTS.len()
-            )
+            "2 buckets cannot be used; open b_leases: unknown: no answer in time; open b_budgets: unknown: no answer in time"
         );
         assert_eq!(store.under_way.load(Ordering::Relaxed), 0, "nothing is under way any more");
         for slot in SLOTS {
@@ -264,7 +264,7 @@ mod tests {
         assert!(!error.is_retriable(), "{error}");
         let short = OpenError::Replicas { bucket: "b_duties".to_owned(), have: 1, want: 3 };
         assert_eq!((error.failed.len(), &error.failed[0]), (3, &short), "{error}");
-        for named in ["3 of ", "b_duties has 1 replica(s)", "configured for 3", "b_leases", "b_budgets"] {
+        for named in ["3 buckets ", "b_duties has 1 replica(s)", "configured for 3", "b_leases", "b_budgets"] {
             assert!(error.to_string().contains(named), "{error}");
         }
         store.dark.lock().clear();

@@ -7,22 +7,23 @@
 mod index;
 mod loss;
 mod page;
+mod refusal;
 mod scan;
 mod size;
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use async_nats::Subject;
 use bytes::Bytes;
-use coordproto::answer::{BadArgument, Cause, Error, Unknown};
+use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::api;
 use coordproto::api::ages::{Ages, change_age};
 use coordproto::api::info::ReplicaState;
-use coordproto::api::lasting::{Lasting, NO_JETSTREAM};
+use coordproto::api::lasting::{Lasting, NO_JETSTREAM, NOT_CLUSTERED};
 use coordproto::api::requests::{Storage, StreamConfig};
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version};
@@ -34,6 +35,7 @@ use tokio::sync::Semaphore;
 
 use self::index::{IndexPage, IndexPages};
 use self::loss::LossWatch;
+pub use self::refusal::SettingNames;
 pub use self::scan::NatsPass;
 pub use self::size::BucketSize;
 use super::listing::key_scan::CONSUMER_DELETE_TIMEOUT;
@@ -43,7 +45,7 @@ use super::{
     check_value,
 };
 use crate::backoff::Backoff;
-use crate::broadcast::Broadcast;
+use crate::broadcast::{Broadcast, domain_token};
 use crate::bursts::Bursts;
 use crate::election;
 use crate::env::{Env, Instant};
@@ -71,6 +73,11 @@ pub struct Nats {
     sizes: Arc<BTreeMap<&'static str, u64>>,
     /// The start of the names of buckets that only other processes create.
     foreign_prefix: Option<Arc<str>>,
+    /// Whether a server outside a cluster may keep one replica, whatever a bucket's specification says.
+    accepts_lone_server: bool,
+    setting_names: &'static SettingNames,
+    /// The domain of the buckets, from the first that was opened. The connected server may be in another.
+    domain: Arc<OnceLock<Option<String>>>,
 }
 
 impl Nats {
@@ -82,6 +89,9 @@ impl Nats {
             creations: Arc::new(Semaphore::new(CONCURRENT_CREATIONS)),
             sizes: Arc::default(),
             foreign_prefix: None,
+            accepts_lone_server: false,
+            setting_names: &SettingNames::OF_LIBRARY,
+            domain: Arc::default(),
         }
     }
 
@@ -93,6 +103,20 @@ impl Nats {
     /// Creates no bucket of the fleet with this prefix. The opening of a missing one waits for another process.
     pub(crate) fn joining(self, prefix: &str) -> Nats {
         Nats { foreign_prefix: Some(format!("{prefix}_").into()), ..self }
+    }
+
+    /// Lets a server outside a cluster keep one replica of each bucket.
+    pub(crate) fn accepting_lone_server(self) -> Nats {
+        Nats { accepts_lone_server: true, ..self }
+    }
+
+    /// Uses these names in its errors.
+    pub(crate) fn naming(self, setting_names: &'static SettingNames) -> Nats {
+        Nats { setting_names, ..self }
+    }
+
+    fn domain(&self) -> Option<&str> {
+        self.domain.get()?.as_deref()
     }
 
     fn may_create(&self, spec: &BucketSpec) -> bool {
@@ -118,19 +142,22 @@ impl Nats {
             return Ok(None);
         };
         let config = info.config().map_err(|garbage| Unknown::settled("open", name, garbage.into()))?;
-        Ok(Some(self.bucket(name, &config, &info)))
+        self.bucket(name, &config, &info).map(Some)
     }
 
-    fn bucket(&self, name: &str, config: &StreamConfig, info: &api::Info) -> NatsBucket {
+    fn bucket(&self, name: &str, config: &StreamConfig, info: &api::Info) -> Result<NatsBucket, Unknown> {
+        let domain = info.domain().map_err(|garbage| Unknown::settled("open", name, garbage.into()))?;
+        self.domain.get_or_init(|| domain);
         let mut notes = Notes::new(self.jetstream.env());
         notes.distance = self.jetstream.distance().clone();
         notes.set_records(info.messages);
         notes.set_ages(info.ages(), info.last_seq);
-        NatsBucket {
+        Ok(NatsBucket {
             jetstream: self.jetstream.clone(),
             name: name.into(),
             stream: stream_of(name).into(),
             prefix: format!("$KV.{name}.").into(),
+            process_prefix: format!("_CREWLET.{name}.{}", domain_token(self.domain())).into(),
             age: age_of(config),
             replicas: u8::try_from(config.replicas).unwrap_or(u8::MAX),
             keeps_one_revision: config.max_msgs_per_subject == 1,
@@ -139,7 +166,7 @@ impl Nats {
             is_checking_rollback: Arc::default(),
             size: Arc::default(),
             loss: Arc::new(LossWatch::new(self.jetstream.link().borrow().losses)),
-        }
+        })
     }
 
     /// Creates a bucket's stream if it does not exist, and waits until writes from this connection reach it. Returns the
@@ -166,7 +193,7 @@ impl Nats {
                     // A refusal is final only if the stream is still missing. The broker also refuses when another node has just
                     // created this same stream as the last one that the account allows.
                     if let Some(refusal) = &refused {
-                        return Err(refused_bucket(&spec.name, refusal));
+                        return Err(self.refused_bucket(&spec.name, refusal));
                     }
                     match self.create_stream(spec, until).await {
                         Ok(refusal) => {
@@ -202,7 +229,20 @@ impl Nats {
             config.subjects = vec![subject_of_epochs(&spec.name)];
         }
         config.max_bytes = self.max_bytes(&spec.name).unwrap_or(config.max_bytes);
-        self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await
+        let refusal = self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await?;
+        if self.accepts_lone_server && refusal.as_ref().is_some_and(|refusal| refusal.err_code == NOT_CLUSTERED) {
+            config.replicas = 1;
+            return self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await;
+        }
+        Ok(refusal)
+    }
+
+    /// Whether the server of an existing stream is outside a cluster. A lone leaf node names a cluster in its greeting and in
+    /// its descriptions, so only its refusal of more replicas shows that. A cluster changes nothing, because the stream exists.
+    async fn is_lone_server(&self, existing: &StreamConfig, replicas: u8) -> Result<bool, Unknown> {
+        let replicated = StreamConfig { replicas: usize::from(replicas), ..existing.clone() };
+        let refusal = self.jetstream.create_unless_refused(&replicated, self.jetstream.deadline()).await?;
+        Ok(refusal.is_some_and(|refusal| refusal.err_code == NOT_CLUSTERED))
     }
 
     /// Checks that a write from this connection reaches the leader. After a stream's creation, other members may not yet know
@@ -218,10 +258,6 @@ impl Nats {
             }
         }
     }
-}
-
-fn refused_bucket(bucket: &str, refusal: &Lasting) -> OpenError {
-    BadArgument::new("bucket", bucket, refusal.to_string()).into()
 }
 
 /// The subject of a bucket `epochs`. Its keys have one segment, so no process of an older lease protocol can write a counter.
@@ -245,7 +281,7 @@ impl Store for Nats {
     type Bucket = NatsBucket;
 
     fn broadcast(&self) -> Broadcast {
-        Broadcast::nats(self.jetstream.clone())
+        Broadcast::nats(self.jetstream.clone(), self.domain())
     }
 
     fn bursts(&self) -> Bursts {
@@ -270,6 +306,9 @@ impl Store for Nats {
         let (mut config, info) = self.open_or_create_stream(spec).await?;
         check_stream(&spec.name, &config, self.storage)?;
         self.raise_size(&spec.name, &mut config).await?;
+        let is_short = config.replicas < usize::from(spec.replicas);
+        let is_lone = is_short && self.accepts_lone_server && self.is_lone_server(&config, spec.replicas).await?;
+        let spec = &BucketSpec { replicas: if is_lone { 1 } else { spec.replicas }, ..spec.clone() };
         if let Some(raised) = spec.check_existing(config.replicas, age_of(&config))? {
             tracing::info!(bucket = spec.name, from = ?config.max_age, to = ?raised, "bucket_age_raised");
             change_age(&mut config, raised, info.ts);
@@ -277,7 +316,7 @@ impl Store for Nats {
             self.jetstream.update_stream(&config, by).await.map_err(|u| u.during("raise age", &*spec.name))?;
             (config, _) = self.open_or_create_stream(spec).await?;
         }
-        Ok(self.bucket(&spec.name, &config, &info))
+        Ok(self.bucket(&spec.name, &config, &info)?)
     }
 }
 
@@ -304,6 +343,8 @@ pub struct NatsBucket {
     stream: Arc<str>,
     /// The subject's part before the key.
     prefix: Arc<str>,
+    /// The part before the process's name in the subject of a message to it.
+    process_prefix: Arc<str>,
     age: Option<Duration>,
     replicas: u8,
     /// Whether the stream keeps only the newest revision of each key.
@@ -329,7 +370,7 @@ impl NatsBucket {
 
     /// The subject of messages to a process. No stream stores it.
     fn process_subject(&self, name: &str) -> String {
-        format!("_CREWLET.{}.{name}", self.name)
+        format!("{}{name}", self.process_prefix)
     }
 
     /// Whether to send a failed read again before `by`. If all replies stay stale, the stream may have gone back to an older

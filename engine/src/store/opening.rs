@@ -90,9 +90,9 @@ pub enum OpenError {
     /// The store gave no trustworthy answer.
     #[error(transparent)]
     Unknown(#[from] Unknown),
-    /// The bucket has fewer replicas than this node is configured for, so one lost disk could lose its records.
+    /// The bucket has fewer replicas than this process is configured for, so one lost disk could lose its records.
     #[error(
-        "bucket {bucket} has {have} replica(s) and this node is configured for {want}: resize the stream KV_{bucket} or lower the setting"
+        "bucket {bucket} has {have} replica(s) and this process is configured for {want}: resize the stream KV_{bucket} or lower the setting"
     )]
     Replicas {
         /// The bucket.

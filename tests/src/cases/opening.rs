@@ -133,7 +133,7 @@ pub async fn every_bucket_short_of_copies_is_named<S: Store>(t: Fixture<S>) {
     let short = |slot: &Slot| OpenError::Replicas { bucket: format!("{}_{}", t.prefix, slot.name), have: 1, want: 3 };
     assert_eq!(error.failed, SLOTS.map(short));
     let all = SLOTS.len();
-    assert!(error.to_string().starts_with(&format!("{all} of {all} buckets cannot be used; bucket ")), "{error}");
+    assert!(error.to_string().starts_with(&format!("{all} buckets cannot be used; bucket ")), "{error}");
     Buckets::open(&t.env, &t.store, &copies(1)).await.expect("nothing was done to them");
 }
 

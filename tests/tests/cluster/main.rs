@@ -18,6 +18,7 @@ mod partition;
 mod races;
 mod recoveries;
 mod restored_store;
+mod roaming;
 mod sizes;
 mod spends;
 mod storm;

@@ -8,8 +8,11 @@ use std::path::{Path, PathBuf};
 use coordproto::answer::BadArgument;
 use engine::broker::{Access, ClientCertificate, Secret, Tls};
 use engine::coordination::Connect;
+use engine::store::nats::SettingNames;
 
 use super::variables::{Text, path};
+
+const FLAGS: SettingNames = SettingNames { replicas: "--replicas", prefix: "--prefix", size: "--bucket-mib" };
 
 /// How to log in, and where the buckets are.
 #[derive(clap::Args)]
@@ -46,7 +49,7 @@ pub(crate) struct Args {
     /// The size of each bucket in MiB, or with a unit such as `2GiB`. Without it, new buckets are unlimited, and existing ones keep their size.
     #[arg(long, value_name = "MIB", value_parser = super::values::mebibytes)]
     bucket_mib: Option<u64>,
-    /// The replicas of each bucket. Default: 3 in a cluster and in a domain, else 1.
+    /// The replicas of each bucket. Default: 3 in a cluster, else 1.
     #[arg(long, value_name = "N", value_parser = super::values::count::<u8, 1, 5>)]
     replicas: Option<u8>,
 }
@@ -74,7 +77,8 @@ impl Args {
         if let Some(mib) = self.bucket_mib {
             access = access.with_bucket_bytes(None, mib << 20)?;
         }
-        Ok(self.replicas.into_iter().fold(engine::connect_to(access).on_callers_runtime(), Connect::replicas))
+        let connect = engine::connect_to(access).on_callers_runtime().setting_names(&FLAGS);
+        Ok(self.replicas.into_iter().fold(connect, Connect::replicas))
     }
 }
 

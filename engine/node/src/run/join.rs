@@ -9,6 +9,7 @@ use engine::broker::{Access, Joining, NodeBroker, NodeSettings};
 use engine::env::Env;
 use engine::store::Bucket;
 use engine::store::memory::Memory;
+use engine::store::nats::SettingNames;
 use engine::{Coordination, coordination};
 
 use super::deadline::BootDeadline;
@@ -22,6 +23,9 @@ use crate::seal::Keyring;
 /// The replicas that a node of an embedded cluster demands at most.
 /// [`crate::cluster::members`] adds further ones while it runs.
 const REPLICAS_AT_START: u8 = 3;
+
+const FILE_KEYS: SettingNames =
+    SettingNames { replicas: "stream.replicas", prefix: "stream.prefix", size: "stream.bucket_mib" };
 
 /// What a node needs to start its broker and to open the fleet's store.
 pub(crate) struct FleetJoiner<'a> {
@@ -106,7 +110,7 @@ impl FleetJoiner<'_> {
         let connect = async || {
             // A node that stands still must lose its duties, and only one with seats has a watchdog.
             let connect = engine::connect_to(access.clone()).on_callers_runtime();
-            let connect = connect.node(self.node).lease_ttl(self.lease_ttl);
+            let connect = connect.setting_names(&FILE_KEYS).node(self.node).lease_ttl(self.lease_ttl);
             replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await
         };
         report_waiting_for(api, "the fleet's broker");

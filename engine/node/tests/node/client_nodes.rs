@@ -57,6 +57,8 @@ async fn pool_joins_gets_each_key_and_is_rotated_and_revoked_without_a_restart_o
     let access = Access::join(&fleet.client_address(), &old.parse().unwrap()).unwrap();
     let program = engine::connect_to(access.clone()).await.unwrap();
     assert_eq!(program.lease_ttl().as_secs(), 30);
+    let stranger = engine::connect_to(access.clone()).prefix("relay").await.err().unwrap();
+    assert!(!stranger.is_retriable() && stranger.to_string().contains("has the prefix \"crewlet\""), "{stranger}");
     let mut greeting = String::new();
     let plain = std::net::TcpStream::connect(fleet.client_address()).unwrap();
     std::io::BufRead::read_line(&mut std::io::BufReader::new(plain), &mut greeting).unwrap();

@@ -59,7 +59,7 @@ const LONG_GRACE: &str = "lame_duck_grace_period: \"10m\"\nlame_duck_duration: \
 
 /// A server with JetStream in the domain `hub`, which takes leaf nodes.
 struct Hub {
-    _server: Server,
+    server: Server,
     dir: PathBuf,
     port: u16,
 }
@@ -69,7 +69,7 @@ impl Hub {
         let port = free_port();
         let settings =
             format!("jetstream {{ store_dir: hub, domain: hub }}\nleafnodes {{ listen: \"127.0.0.1:{port}\" }}");
-        Hub { _server: Server::start(dir, "hub", &settings).await, dir: dir.to_owned(), port }
+        Hub { server: Server::start(dir, "hub", &settings).await, dir: dir.to_owned(), port }
     }
 
     /// Starts a leaf node with a JetStream of its own. Returns when the hub answers through it.

@@ -2,6 +2,7 @@
 //!
 //! It judges whole periods, so one slow burst or one frozen broker counts once. Reads no clock. Tests: `flow/tests.rs`.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use crate::distance::Distance;
@@ -26,7 +27,7 @@ const OVERLOADED: u32 = 3;
 /// How long a judgement lasts without new requests. It spans the usual time between two bursts of renewals.
 pub(super) const REMEMBERED: Duration = Duration::from_secs(20);
 
-/// After a longer time without a write, the next failure begins a new series.
+/// After a longer pause between two failures, any reply in between shows that they belong to different outages.
 const SERIES_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// A level that rises after a period with mostly slow requests, and falls after any other.
@@ -57,29 +58,51 @@ impl Level {
     }
 }
 
+/// Requests to one stream that have failed in a row.
+#[derive(Default)]
+pub(super) struct FailureSeries {
+    /// When the last series ended.
+    ended_at: Option<Instant>,
+    span: Option<Range<Instant>>,
+}
+
+impl FailureSeries {
+    pub(super) fn end(&mut self, now: Instant) {
+        *self = FailureSeries { ended_at: Some(now), span: None };
+    }
+
+    /// Adds a request that was `sent` and has failed now, and returns how long the series has lasted. `any_reply_at` is the time
+    /// of the connection's last reply from any leader.
+    pub(super) fn add(&mut self, sent: Instant, any_reply_at: Option<Instant>, now: Instant) -> Duration {
+        let sent = self.ended_at.map_or(sent, |ended| ended.max(sent));
+        let continues = |span: &Range<Instant>| sent.since(span.end) < SERIES_GAP_MAX || any_reply_at < Some(span.end);
+        let began = self.span.take().filter(continues).map_or(sent, |span| span.start);
+        self.span = Some(began..now);
+        now.since(began)
+    }
+}
+
 /// The replies of one stream's leader. It has its own queue, so it can fall behind while the other streams are fast.
 #[derive(Default)]
 pub(super) struct Leader {
     pub(super) answered_at: Option<Instant>,
-    written_at: Option<Instant>,
-    /// The beginning and the end so far of a series of failed writes.
-    pub(super) failing: Option<(Instant, Instant)>,
+    /// A leader that is cut off still answers reads for a while, so only a write ends this series.
+    failed_writes: FailureSeries,
+    failed_reads: FailureSeries,
     work: Level,
 }
 
 impl Leader {
-    pub(super) fn write_answered(&mut self, now: Instant) {
-        self.written_at = Some(now);
-        self.failing = None;
+    pub(super) fn note_reply(&mut self, is_write: bool, now: Instant) {
+        self.answered_at = Some(now);
+        self.failed_reads.end(now);
+        if is_write {
+            self.failed_writes.end(now);
+        }
     }
 
-    /// Returns how long all writes have failed.
-    pub(super) fn write_failed(&mut self, sent: Instant, now: Instant) -> Duration {
-        let sent = self.written_at.map_or(sent, |written| written.max(sent));
-        let since =
-            self.failing.filter(|(_, last)| sent.since(*last) < SERIES_GAP_MAX).map_or(sent, |(since, _)| since);
-        self.failing = Some((since, now));
-        now.since(since)
+    pub(super) fn failures(&mut self, is_write: bool) -> &mut FailureSeries {
+        if is_write { &mut self.failed_writes } else { &mut self.failed_reads }
     }
 
     pub(super) fn reply_to_work(&mut self, took: Duration, now: Instant) {
@@ -100,6 +123,8 @@ pub(super) struct Pressure {
     answered: Level,
     /// By `STREAM.INFO` alone. A broker serves it only while no other API request waits, so it starves while most requests are fast.
     info: Level,
+    /// When a leader of any stream last replied.
+    pub(super) replied_at: Option<Instant>,
     distance: Distance,
 }
 
@@ -113,6 +138,7 @@ impl Pressure {
     }
 
     pub(super) fn reply(&mut self, queued: Duration, took: Duration, now: Instant) {
+        self.replied_at = Some(now);
         self.sent.sample(took >= self.slow(), now);
         self.answered.sample(queued + took >= self.slow(), now);
     }

@@ -145,3 +145,31 @@ async fn long_write_that_times_out_is_a_stall_only_without_an_answered_one() {
         assert_eq!(stalled.now_or_never().is_some(), answered == 0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn lane_that_is_full_of_other_requests_admits_renewals() {
+    let flow = Flow::new(Env::seeded(1));
+    for (stream, bytes) in [("many", 0), ("large", 1 << 20)] {
+        let _of_a_blocked_program = fill(&flow, stream, Kind::Publish, Priority::Work, bytes);
+        assert_eq!(fill(&flow, stream, Kind::Publish, Priority::Renewal, 1).len(), 128, "{stream}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn rare_requests_that_fail_are_a_stall_only_without_any_reply_in_between() {
+    for (kind, has_reply) in
+        [Kind::Publish, Kind::LeaderRead].into_iter().flat_map(|kind| [(kind, true), (kind, false)])
+    {
+        let flow = Flow::new(Env::seeded(1));
+        let stalled = flow.stalled.notified();
+        for _ in 0..2 {
+            fill(&flow, "a", kind, Priority::Work, 0)[0].failed(&Cause::NoResponders);
+            flow.env.sleep(STALLED_AFTER).await;
+            if has_reply {
+                fill(&flow, "other", Kind::Info, Priority::Work, 0)[0].answered();
+            }
+            flow.env.sleep(STALLED_AFTER).await;
+        }
+        assert_eq!(stalled.now_or_never().is_some(), !has_reply, "{kind:?}");
+    }
+}

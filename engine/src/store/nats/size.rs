@@ -9,7 +9,7 @@ use coordproto::api::Info;
 use coordproto::api::ages::change_age;
 use coordproto::api::requests::StreamConfig;
 
-use super::{Nats, NatsBucket, refused_bucket};
+use super::{Nats, NatsBucket};
 use crate::store::{Bucket, OpenError};
 
 /// What one replica of a bucket holds, and its limits.
@@ -42,7 +42,7 @@ impl Nats {
             config.max_bytes = configured;
             let updated = self.jetstream.update_unless_refused(config, self.jetstream.deadline()).await;
             if let Some(refusal) = updated.map_err(|unknown| unknown.during("raise size", bucket))? {
-                return Err(refused_bucket(bucket, &refusal));
+                return Err(self.refused_bucket(bucket, &refusal));
             }
             tracing::info!(bucket, from = in_force, to = configured, "bucket_size_raised");
         } else if in_force != configured {

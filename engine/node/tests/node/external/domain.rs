@@ -1,10 +1,14 @@
-//! A JetStream domain behind a leaf node, and two fleets in one account.
+//! JetStream domains behind leaf nodes, and two fleets in one account.
 
 use bytes::Bytes;
+use coordproto::answer::Cause;
 use coordproto::api::Put;
 use coordproto::api::requests::{Storage, StreamConfig};
+use engine::broker::{Access, Tls};
+use engine::env::Env;
 use engine::jetstream::{BatchGet, Values, Write};
-use kit::run;
+use engine::store::Bucket;
+use kit::{SOON, run};
 use serde_json::json;
 
 use super::{Hub, JETSTREAM, Server, client_of, connect, serving};
@@ -16,9 +20,7 @@ async fn node_behind_a_leaf_keeps_its_records_in_the_domain() {
     let dir = tempfile::tempdir().unwrap();
     let hub = Hub::start(dir.path()).await;
     let leaf = hub.leaf("leaf").await;
-    let unsure = client_of(dir.path(), &leaf.url, json!({"domain": "hub"})).start(0, &[]).fails_with(1).await;
-    assert!(unsure.contains("stream.replicas"), "the node does not guess that the hub is one server: {unsure}");
-    let node = serving(&client_of(dir.path(), &leaf.url, json!({"domain": "hub", "replicas": 1})), &[]).await;
+    let node = serving(&client_of(dir.path(), &leaf.url, json!({"domain": "hub"})), &[]).await;
     let (exit, told) = node.crewlet(&["fleet"], "").await;
     assert!(exit == 0 && told.contains("n1"), "{told}");
     let args = ["lock", "job", "--url", &leaf.url, "--domain", "hub", "--replicas", "1", "--", "true"];
@@ -64,6 +66,49 @@ async fn writes_reads_direct_gets_and_consumers_cross_the_leaf() {
     scan.end(by).await.unwrap();
     assert_eq!(pulled, (1..=RECORDS).map(subject).collect::<Vec<_>>());
     assert_eq!(link.purge("KV_b", &subject(1), None, by).await.unwrap(), 1);
+}
+
+#[tokio::test]
+async fn lone_leaf_keeps_one_replica_unless_the_program_asks_for_more() {
+    let dir = tempfile::tempdir().unwrap();
+    let hub = Hub::start(dir.path()).await;
+    let leaf = hub.leaf("leaf").await;
+    let connect = || engine::connect(&leaf.url).leases_only();
+    let refused = connect().replicas(3).await.err().unwrap().to_string();
+    assert!(refused.starts_with("3 buckets cannot be used") && refused.contains("Connect::replicas"), "{refused}");
+    // The first creates the buckets, and the second finds them.
+    for _ in 0..2 {
+        let program = connect().await.unwrap();
+        assert!(program.wait_for("lock:report", SOON).await.unwrap().release().await.unwrap());
+        program.budget("models", "UTC").await.unwrap().charge(1).await.unwrap().unwrap();
+    }
+    assert!(!connect().replicas(3).await.err().unwrap().is_retriable());
+}
+
+/// Both sites use the default prefix. One process reaches the hub's store through the leaf node.
+#[tokio::test]
+async fn messages_reach_only_the_processes_of_their_own_store() {
+    let env = Env::system();
+    let dir = tempfile::tempdir().unwrap();
+    let hub = Hub::start(dir.path()).await;
+    let leaf = hub.leaf("leaf").await;
+    let at_hub = engine::connect(&hub.server.url).leases_only().await.unwrap();
+    let through_leaf = Access::external(&leaf.url, None, Tls::default()).unwrap().with_domain("hub").unwrap();
+    let through_leaf = engine::connect_to(through_leaf).leases_only().await.unwrap();
+    let at_leaf = engine::connect(&leaf.url).leases_only().await.unwrap();
+
+    let _served = at_hub.buckets()[0].1.serve("n2").await.unwrap();
+    let mut heard = at_hub.broadcast().listen("drain").await.unwrap();
+    // The leaf node learns of both subscriptions before these replies.
+    at_hub.holder("lock:any").await.unwrap();
+    through_leaf.holder("lock:any").await.unwrap();
+
+    at_leaf.broadcast().send("drain", "of the other site".into()).await.unwrap();
+    let asked = at_leaf.buckets()[0].1.ask("n2", Bytes::new(), env.now() + SOON / 10).await;
+    assert_eq!(asked.unwrap_err().cause, Cause::NoResponders);
+    through_leaf.broadcast().send("drain", "of its own store".into()).await.unwrap();
+    let first = env.within(env.now() + SOON, heard.next()).await.unwrap().unwrap();
+    assert_eq!(first.payload, "of its own store");
 }
 
 /// Two nodes with one id and different prefixes share an account.

@@ -29,7 +29,7 @@ async fn refused(dir: &Path, server: &Server, stream: Value, words: &[&str]) {
 async fn too_few_streams_end_the_start_with_the_words_of_the_server() {
     let dir = tempfile::tempdir().unwrap();
     let server = limited(dir.path(), "jetstream { max_streams: 10 }").await;
-    let words = ["maximum number of streams reached (error 10027)", " of 24 buckets", "max_streams"];
+    let words = ["maximum number of streams reached (error 10027)", "buckets cannot be used", "max_streams"];
     refused(dir.path(), &server, json!({}), &words).await;
 }
 
@@ -38,7 +38,8 @@ async fn too_few_streams_end_the_start_with_the_words_of_the_server() {
 async fn other_lasting_refusals_end_the_start() {
     let dir = tempfile::tempdir().unwrap();
     let server = limited(dir.path(), "jetstream: enabled").await;
-    refused(dir.path(), &server, json!({"replicas": 3}), &["not supported in non-clustered mode"]).await;
+    refused(dir.path(), &server, json!({"replicas": 3}), &["not supported in non-clustered mode", "stream.replicas"])
+        .await;
     let dir = tempfile::tempdir().unwrap();
     let server = limited(dir.path(), "jetstream: disabled").await;
     refused(dir.path(), &server, json!({}), &["JetStream not enabled for account"]).await;

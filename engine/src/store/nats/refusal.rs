@@ -1,0 +1,39 @@
+//! Words a server's refusal of a bucket, with the setting that helps under the name that the user knows.
+//!
+//! Uses [`coordproto::api::lasting`]. Tests: `engine/node/tests/node/external/limits.rs`.
+
+use coordproto::answer::BadArgument;
+use coordproto::api::lasting::{BucketSetting, Lasting};
+
+use super::Nats;
+use crate::store::OpenError;
+
+/// What a user writes to change the settings of the buckets: a method, a key of a file, or a flag.
+pub struct SettingNames {
+    /// The number of replicas.
+    pub replicas: &'static str,
+    /// The first part of every bucket's name.
+    pub prefix: &'static str,
+    /// The limit of a bucket's size.
+    pub size: &'static str,
+}
+
+impl SettingNames {
+    pub(crate) const OF_LIBRARY: SettingNames =
+        SettingNames { replicas: "Connect::replicas", prefix: "Connect::prefix", size: "Access::with_bucket_bytes" };
+}
+
+impl Nats {
+    pub(super) fn refused_bucket(&self, bucket: &str, refusal: &Lasting) -> OpenError {
+        let name = refusal.setting.map(|setting| match setting {
+            BucketSetting::Replicas => self.setting_names.replicas,
+            BucketSetting::Prefix => self.setting_names.prefix,
+            BucketSetting::Size => self.setting_names.size,
+        });
+        let rule = match name {
+            Some(name) => format!("{refusal} (see {name})"),
+            None => refusal.to_string(),
+        };
+        BadArgument::new("bucket", bucket, rule).into()
+    }
+}

@@ -118,12 +118,16 @@ pub enum Cause {
     BucketLost(Box<str>),
     /// A later release has upgraded the store to this lease protocol.
     LaterProtocol(u32),
+    /// An earlier request with the same id is under way, or its process died during it.
+    EarlierUnfinished,
+    /// An earlier request with the same id ended in doubt.
+    EarlierInDoubt,
 }
 
 impl Cause {
     /// Whether every retry fails in the same way, until a process is restarted or upgraded.
     pub fn is_final(&self) -> bool {
-        matches!(self, Cause::BucketLost(_) | Cause::LaterProtocol(_))
+        matches!(self, Cause::BucketLost(_) | Cause::LaterProtocol(_) | Cause::EarlierInDoubt)
     }
 
     /// A value that cannot be decoded, with the decoder's error. That can quote the whole value, so a long text loses its
@@ -164,6 +168,8 @@ impl fmt::Display for Cause {
             Cause::LaterProtocol(protocol) => {
                 write!(f, "the store has the later lease protocol {protocol}. Upgrade this program")
             }
+            Cause::EarlierUnfinished => f.write_str("an earlier request with this id has no result yet"),
+            Cause::EarlierInDoubt => f.write_str("an earlier request with this id ended in doubt, and stays so"),
             Cause::TooMany { keys, most } => write!(f, "{keys} keys under one filter, at most {most} can be certified"),
         }
     }

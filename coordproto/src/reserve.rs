@@ -18,13 +18,13 @@ pub use self::order::{Order, Replied, count};
 use crate::answer::{BadArgument, Cause};
 use crate::batch::Item;
 use crate::record::budget::BudgetRecord;
-use crate::tally::{self, Ceilings, Refusal, Tally, Usage};
+use crate::tally::{self, Ceilings, Refusal, Tally, Usage, Used};
 use crate::window::{Period, Windows};
 
 /// The most tokens of a reservation, and of a charge over HTTP. No ceiling could be raised above a much larger count.
 pub const TOKENS_MAX: u64 = 1_000_000_000_000_000;
 
-/// The longest life of a reservation.
+/// The longest life of a reservation without a renewal.
 pub const TTL_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Deadlines are multiples of this many seconds.
@@ -50,7 +50,7 @@ pub fn check_tokens(tokens: u64) -> Result<(), BadArgument> {
 pub struct Hold {
     /// How many.
     pub tokens: u64,
-    /// From this time on they count as spent.
+    /// From this time on they count as spent, unless the hold is renewed.
     pub due: Timestamp,
 }
 
@@ -76,24 +76,39 @@ impl Hold {
     }
 }
 
-/// Takes or settles a hold. Each step must reach a record at most once.
+/// Takes, renews or settles a hold. Only a renewal may reach a record more than once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     hold: Hold,
-    settles: bool,
+    action: HoldAction,
     item: Item,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum HoldAction {
+    Take,
+    RenewUntil(Timestamp),
+    Settle,
 }
 
 impl Step {
     /// Takes the hold if it fits beside what is spent and reserved.
     pub fn take(hold: Hold, windows: &Windows, ceilings: Ceilings, now: Timestamp) -> Step {
-        Step { hold, settles: false, item: Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) } }
+        let item = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
+        Step { hold, action: HoldAction::Take, item }
+    }
+
+    /// Lets a hold last at least `until`, with all others of its first deadline. One that has ended stays so.
+    pub fn renew(hold: Hold, until: Timestamp, windows: &Windows, now: Timestamp) -> Step {
+        let item = Item { tokens: 0, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
+        Step { hold, action: HoldAction::RenewUntil(until), item }
     }
 
     /// Ends a hold that was taken, and counts the real `tokens`.
     pub fn settle(hold: Hold, tokens: u64, windows: &Windows, now: Timestamp) -> Step {
         let item = Item { tokens, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
-        Step { hold, settles: true, item }
+        Step { hold, action: HoldAction::Settle, item }
     }
 }
 
@@ -108,34 +123,34 @@ pub fn tightest(usage: &Usage, ceilings: &Ceilings, tokens: u64) -> Option<Refus
     })
 }
 
-/// What a scope has spent and reserved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Meter {
-    /// The spend, with the reservations that have expired.
-    pub usage: Usage,
-    /// The open reservations. They take room in every window.
-    pub reserved: u64,
+/// Of the windows without room for a single token, the last to end.
+pub fn spent_window(usage: &Usage, ceilings: &Ceilings) -> Option<Refusal> {
+    tightest(usage, ceilings, 1).filter(|window| window.used >= window.limit.get())
 }
 
-impl Meter {
-    /// Reads a record at the time `now`.
-    ///
-    /// # Errors
-    /// Reservations that do not decode.
-    pub fn of(record: Option<&BudgetRecord>, windows: &Windows, now: Timestamp) -> Result<Meter, Cause> {
-        let mut open = Open::of(record)?;
-        let mut record = record.map(Cow::Borrowed);
-        open.expire(&mut record, windows, now);
-        Ok(Meter { usage: tally::used(record.as_deref(), windows), reserved: open.total() })
-    }
+/// The counters by which a call at the time `now` would be judged. Reservations that have expired are part of the spend.
+///
+/// # Errors
+/// Reservations that do not decode.
+pub fn used(record: Option<&BudgetRecord>, windows: &Windows, now: Timestamp) -> Result<Usage, Cause> {
+    let mut open = Open::of(record)?;
+    let mut record = record.map(Cow::Borrowed);
+    open.expire(&mut record, windows, now);
+    Ok(with_reserved(tally::used(record.as_deref(), windows), open.total()))
+}
+
+fn with_reserved(usage: Usage, reserved: u64) -> Usage {
+    Usage::from_fn(|period| Used { reserved, ..usage[period] })
 }
 
 /// The reservations of a record.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Open {
-    /// The held tokens, by their deadline.
+    /// The held tokens, by their first deadline.
     due: BTreeMap<Timestamp, u64>,
+    /// The later deadlines of the sums that were renewed.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    renewed: BTreeMap<Timestamp, Timestamp>,
     /// The sender, the number and the refused steps of each batch that the record names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     refused: Vec<(u64, u64, Vec<usize>)>,
@@ -151,6 +166,7 @@ impl Open {
         let named = &record.batches.last;
         self.refused.retain(|(sender, number, _)| named.iter().any(|it| (it.sender, it.number) == (*sender, *number)));
         self.due.retain(|_, tokens| *tokens > 0);
+        self.renewed.retain(|first, _| self.due.contains_key(first));
         if self == Open::default() {
             record.newer.remove(FIELD);
         } else {
@@ -164,11 +180,14 @@ impl Open {
 
     /// Counts what is due as spent, in the windows of its deadline.
     fn expire(&mut self, record: &mut Option<Cow<'_, BudgetRecord>>, windows: &Windows, now: Timestamp) {
-        while let (Some(record), Some(first)) =
-            (&mut *record, self.due.first_entry().filter(|first| *first.key() <= now))
-        {
+        let Some(record) = record else { return };
+        let deadline = |first: &Timestamp| *self.renewed.get(first).unwrap_or(first);
+        let expired = self.due.extract_if(..=now, |first, _| deadline(first) <= now);
+        let mut expired = Vec::from_iter(expired.map(|(first, tokens)| (deadline(&first), tokens)));
+        // A slot never goes back to an earlier window.
+        expired.sort_unstable();
+        for (due, tokens) in expired {
             let record = record.to_mut();
-            let (due, tokens) = first.remove_entry();
             for period in Period::ALL.into_iter().filter(|period| windows[*period].start < due) {
                 record.slots[period] = tally::current(&record.slots[period], &windows[period]);
             }
@@ -177,17 +196,27 @@ impl Open {
     }
 
     /// Returns `false` for a hold without room. That is written too, so that no refusal rests on a stale record.
-    fn apply(&mut self, tally: &mut Tally, Step { hold, settles, item }: &Step) -> bool {
+    fn apply(&mut self, tally: &mut Tally, Step { hold, action, item }: &Step) -> bool {
         let record = tally.rolled(&item.windows);
-        let reserved = self.total();
-        let held = self.due.entry(hold.due).or_default();
-        if *settles {
-            // What is no longer held has expired, and is counted already.
-            let expired = hold.tokens.saturating_sub(*held);
-            *held -= hold.tokens - expired;
-            tally::count(record, item.tokens.saturating_sub(expired));
-            return true;
+        match *action {
+            HoldAction::Take => return self.take(record, *hold, item),
+            HoldAction::RenewUntil(until) => {
+                let deadline = self.renewed.entry(hold.due).or_insert(hold.due);
+                *deadline = until.max(*deadline);
+            }
+            HoldAction::Settle => {
+                let held = self.due.entry(hold.due).or_default();
+                // What is no longer held has expired, and is counted already.
+                let expired = hold.tokens.saturating_sub(*held);
+                *held -= hold.tokens - expired;
+                tally::count(record, item.tokens.saturating_sub(expired));
+            }
         }
+        true
+    }
+
+    fn take(&mut self, record: &mut BudgetRecord, hold: Hold, item: &Item) -> bool {
+        let reserved = self.total();
         let (ceilings, now) = item.check.unwrap_or_default();
         let mut fits = true;
         for period in Period::ALL {
@@ -196,7 +225,10 @@ impl Open {
             slot.refused_at = (room < hold.tokens).then_some(now);
             fits &= reserved.saturating_add(hold.tokens) <= room;
         }
-        *held = held.saturating_add(if fits { hold.tokens } else { 0 });
+        if fits {
+            let held = self.due.entry(hold.due).or_default();
+            *held = held.saturating_add(hold.tokens);
+        }
         fits
     }
 }

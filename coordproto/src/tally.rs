@@ -133,6 +133,8 @@ pub struct Used {
     pub window: Window,
     /// Tokens spent in it.
     pub spent: u64,
+    /// The tokens of open reservations. They take room in every window.
+    pub reserved: u64,
     /// When the gate last refused a call in it.
     pub refused_at: Option<Timestamp>,
 }
@@ -180,7 +182,7 @@ pub fn refuse(
     ((stamped != *record).then_some(stamped), Some(refusal))
 }
 
-/// The counters against which the next charge would be judged.
+/// The counters of a record, without its reservations. [`reserve::used`](crate::reserve::used) has those too.
 pub fn used(record: Option<&BudgetRecord>, windows: &Windows) -> Usage {
     ByPeriod::from_fn(|period| view(record, windows, period))
 }
@@ -295,7 +297,7 @@ fn view(record: Option<&BudgetRecord>, windows: &Windows, period: Period) -> Use
     let asked = windows[period];
     let slot = record.map_or_else(|| Spend::none(asked.label), |record| current(&record.slots[period], &asked));
     let window = if slot.label == asked.label { asked } else { windows.zone().window(slot.label) };
-    Used { window, spent: slot.spent, refused_at: slot.refused_at }
+    Used { window, spent: slot.spent, reserved: 0, refused_at: slot.refused_at }
 }
 
 #[cfg(test)]

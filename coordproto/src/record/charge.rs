@@ -1,7 +1,7 @@
 //! The record of a charge with an id, which keeps a repeat from charging again.
 //!
-//! A JSON object in `ledger`, under `charge.<id>`. An attempt writes it before it charges, and again with the result. See
-//! `docs/internals/budgets.md`. Tests: in this file.
+//! A JSON object under `charge.<id>`, in `ledger` or below the prefix of a program's budget. An attempt writes it before it
+//! charges, and again with the result. See `docs/internals/budgets.md`. Tests: in this file.
 
 use std::num::NonZeroU64;
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Open, Step, tightest};
+use super::{Open, Step, tightest, with_reserved};
 use crate::answer::Cause;
 use crate::batch::{self, Batch, Item, Reply};
 use crate::record::budget::{BudgetRecord, Spend};
@@ -33,6 +33,8 @@ pub struct Replied {
     pub reply: Reply,
     /// The positions of the steps that had no room.
     pub refused: Vec<usize>,
+    /// The tokens of the reservations that are open after the write.
+    pub reserved: u64,
 }
 
 impl Order {
@@ -69,19 +71,22 @@ impl Order {
             .refused
             .iter()
             .find(|(sender, number, _)| (*sender, *number) == (self.batch.sender, self.batch.number));
-        Replied { reply, refused: own.map(|(.., refused)| refused.clone()).unwrap_or_default() }
+        Replied { reply, refused: own.map(|(.., refused)| refused.clone()).unwrap_or_default(), reserved: open.total() }
     }
 
     /// The results of the charges, and then of the steps. A step has the counters from before the order.
-    pub fn judge(&self, before: Option<ByPeriod<Spend>>, refused: &[usize]) -> Vec<Charged> {
+    pub fn judge(&self, before: Option<ByPeriod<Spend>>, replied: &Replied) -> Vec<Charged> {
         let mut results = batch::judge(before, &self.batch.items);
         let record = before.map(batch::bare);
         results.extend(self.steps.iter().enumerate().map(|(position, Step { hold, item, .. })| {
             let usage = crate::tally::used(record.as_ref(), &item.windows);
-            let check = item.check.filter(|_| refused.contains(&position));
+            let check = item.check.filter(|_| replied.refused.contains(&position));
             let refusal = check.and_then(|(ceilings, _)| tightest(&usage, &ceilings, hold.tokens));
             Charged { verdict: refusal.map_or(Verdict::Admitted, Verdict::Refused), usage }
         }));
+        for result in &mut results {
+            result.usage = with_reserved(result.usage, replied.reserved);
+        }
         results
     }
 
@@ -93,7 +98,7 @@ impl Order {
 
 impl From<Reply> for Replied {
     fn from(reply: Reply) -> Replied {
-        Replied { reply, refused: Vec::new() }
+        Replied { reply, refused: Vec::new(), reserved: 0 }
     }
 }
 

@@ -22,6 +22,10 @@ fn settle(taken: &Step, tokens: u64, minute: i64) -> Step {
     Step::settle(taken.hold, tokens, &at(minute).0, at(minute).1)
 }
 
+fn renew(taken: &Step, minute: i64) -> Step {
+    Step::renew(taken.hold, at(minute + 5).1, &at(minute).0, at(minute).1)
+}
+
 #[derive(Default)]
 struct Stored(Option<BudgetRecord>, u64);
 
@@ -42,8 +46,8 @@ impl Stored {
 
     /// The spend of the day and of the month, and what is reserved.
     fn meter(&self, minute: i64) -> [u64; 3] {
-        let Meter { usage, reserved } = Meter::of(self.0.as_ref(), &at(minute).0, at(minute).1).unwrap();
-        [usage.day.spent, usage.month.spent, reserved]
+        let usage = used(self.0.as_ref(), &at(minute).0, at(minute).1).unwrap();
+        [usage.day.spent, usage.month.spent, usage.day.reserved]
     }
 }
 
@@ -85,6 +89,27 @@ fn hold_that_expires_after_midnight_is_spent_in_the_new_day() {
 }
 
 #[test]
+fn renewed_hold_lasts_until_its_latest_deadline_and_leaves_nothing_behind() {
+    let mut stored = Stored::default();
+    stored.write(&[take(60, 0), take(30, 1)]);
+    stored.write(&[renew(&take(60, 0), 4), renew(&take(60, 0), 2)]);
+    assert_eq!([8, 9].map(|minute| stored.meter(minute)), [[30, 30, 60], [90, 90, 0]]);
+    stored.write(&[settle(&take(60, 0), 10, 8)]);
+    assert_eq!(stored.meter(9), [40, 40, 0]);
+    stored.write(&[renew(&take(60, 0), 8), renew(&take(30, 1), 8)]);
+    assert_eq!(stored.meter(9), [40, 40, 0], "a renewal revives no hold");
+    assert!(stored.0.unwrap().newer.is_empty());
+}
+
+#[test]
+fn hold_that_is_renewed_past_midnight_expires_in_the_new_day() {
+    let mut stored = Stored::default();
+    stored.write(&[take(60, -8), take(30, -7)]);
+    stored.write(&[renew(&take(60, -8), -3)]);
+    assert_eq!(stored.meter(9), [60, 90, 0]);
+}
+
+#[test]
 fn order_without_steps_keeps_the_holds() {
     let (mut stored, item) = (Stored::default(), Item { tokens: 5, windows: at(0).0, check: None });
     stored.write(&[take(60, 0)]);
@@ -111,6 +136,8 @@ proptest! {
                 let taken = open.swap_remove(tokens as usize % open.len());
                 billed += tokens % taken.hold.tokens;
                 stored.write(&[settle(&taken, tokens % taken.hold.tokens, minute)]);
+            } else if tokens % 3 == 0 && !open.is_empty() {
+                stored.write(&[renew(&open[tokens as usize % open.len()], minute)]);
             } else if stored.write(&[take(tokens, minute)]).is_empty() {
                 open.push(take(tokens, minute));
             }

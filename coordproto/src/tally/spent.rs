@@ -1,8 +1,15 @@
-//! Shows counters beside their ceilings, as the result of a charge has them. Tests: `engine/node/src/http/services/charges/tests.rs`.
+//! Converts between counters and the receipt of a charge, which shows them beside their ceilings.
+//!
+//! Tests: `engine/node/src/http/services/charges/tests.rs`, `engine/tests/engine/budget/ids.rs`.
 
-use super::{Ceilings, Usage};
-use crate::record::charge::{Spent, SpentWindow};
-use crate::window::Period;
+use std::num::NonZeroU64;
+
+use jiff::SignedDuration;
+
+use super::{Ceilings, Refusal, Usage, Used};
+use crate::record::budget::Scope;
+use crate::record::charge::{Receipt, Spent, SpentWindow};
+use crate::window::{ByPeriod, Period, Windows, Zone};
 
 impl Spent {
     /// The counters of the company and of a seat, beside their ceilings.
@@ -13,11 +20,50 @@ impl Spent {
                 ends_at: usage[*period].window.end,
                 ceiling: ceilings.of(*period),
                 spent: usage[*period].spent,
-                reserved: None,
+                reserved: NonZeroU64::new(usage[*period].reserved),
                 refused_at: usage[*period].refused_at,
             };
             Period::ALL.iter().map(window).collect()
         };
         Spent { company: windows(company), seat: seat.map(windows) }
+    }
+}
+
+impl Receipt {
+    /// The counters of the seat, or of the company if the charge had no seat; or the scope that refused it, and why.
+    ///
+    /// `None` for a stored receipt that lacks a window which it should have.
+    pub fn result(&self, zone: &Zone) -> Option<Result<Usage, (Scope, Refusal)>> {
+        let Spent { company, seat } = &self.spent;
+        let Some(full) = &self.refused_by else {
+            let windows = seat.as_ref().unwrap_or(company);
+            let used = |period| find(windows, period)?.used(period, zone);
+            return Some(Ok(ByPeriod {
+                day: used(Period::Day)?,
+                week: used(Period::Week)?,
+                month: used(Period::Month)?,
+            }));
+        };
+        let (scope, windows) = match &full.seat {
+            Some(handle) => (Scope::Seat(handle.as_str().into()), seat.as_ref()?),
+            None => (Scope::Org, company),
+        };
+        let period = Period::ALL.into_iter().find(|period| period.name() == full.period)?;
+        let shown = find(windows, period)?;
+        let refusal = Refusal { window: shown.used(period, zone)?.window, used: shown.spent, limit: shown.ceiling? };
+        Some(Err((scope, refusal)))
+    }
+}
+
+fn find(windows: &[SpentWindow], period: Period) -> Option<&SpentWindow> {
+    windows.iter().find(|window| window.period == period.name())
+}
+
+impl SpentWindow {
+    fn used(&self, period: Period, zone: &Zone) -> Option<Used> {
+        let last_instant = self.ends_at.checked_sub(SignedDuration::from_nanos(1)).ok()?;
+        let window = Windows::at(last_instant, zone).ok()?[period];
+        let reserved = self.reserved.map_or(0, NonZeroU64::get);
+        Some(Used { window, spent: self.spent, reserved, refused_at: self.refused_at })
     }
 }

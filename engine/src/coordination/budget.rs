@@ -1,15 +1,17 @@
 //! A program's own budget: opened once with its zone and ceilings, and then charged in one call.
 //!
-//! Uses [`Budgets`] below the budget's prefix in the fleet's bucket. Tests: `engine/tests/engine/budget.rs`.
+//! Uses [`Budgets`] and [`ChargeIds`] below the budget's prefix in the fleet's bucket. Tests: `engine/tests/engine/budget.rs`.
+
+mod reserved;
 
 use std::future::IntoFuture;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::answer::{BadArgument, Landing};
+use coordproto::answer::{BadArgument, Cause, Error as StoreError, Landing, Unknown};
 use coordproto::key::{Key, KeyPrefix};
-use coordproto::record::budget::Scope;
+use coordproto::record::charge::{ChargeRecord, Progress, Receipt};
 use coordproto::reserve::{Hold, check_tokens};
 use coordproto::slot::{BUDGETS, days};
 use coordproto::tally::{Ceilings, Usage};
@@ -18,9 +20,14 @@ use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
+pub use self::reserved::Reserved;
+use self::reserved::Settlement;
+use super::once::IdError;
+use super::reservations::Reservations;
 use super::{Coordination, Error};
 use crate::slots::buckets::Buckets;
-use crate::slots::budgets::{Budgets, Caps, ChargeError, Gate, NoRoom, Refused, Reservation, Terms};
+use crate::slots::budgets::{Budgets, Caps, ChargeError, NoRoom, ProgramBudget, Refused, Terms, outliving};
+use crate::slots::ledger::ChargeIds;
 use crate::store::modify::{Begin, Step, modify};
 use crate::store::nats::Nats;
 use crate::store::{Store, Write};
@@ -41,7 +48,7 @@ pub struct OpenBudget<S: Store = Buckets<Nats>> {
     zone: String,
     total: ByPeriod<Option<u64>>,
     of_each_account: ByPeriod<Option<u64>>,
-    reservation_ttl: Option<Duration>,
+    reservation_ttl: Duration,
 }
 
 impl<S: Store> OpenBudget<S> {
@@ -52,7 +59,7 @@ impl<S: Store> OpenBudget<S> {
             zone: zone.to_owned(),
             total: ByPeriod::default(),
             of_each_account: ByPeriod::default(),
-            reservation_ttl: None,
+            reservation_ttl: Terms::DEFAULT_TTL,
         }
     }
 
@@ -92,25 +99,27 @@ impl<S: Store> OpenBudget<S> {
         self
     }
 
-    /// After this time without a settlement, a reservation counts as spent in full. From a second to two hours. Default: five
-    /// minutes.
+    /// How long a reservation lasts without a renewal. Afterwards it counts as spent in full. From a second to two hours.
+    /// Default: five minutes.
+    ///
+    /// The engine renews it while you keep its [`Reserved`]. So this time matters when a process dies, and in an outage of the
+    /// brokers, which can end a reservation if it lasts two thirds of it.
     pub fn reservation_ttl(mut self, ttl: Duration) -> OpenBudget<S> {
-        self.reservation_ttl = Some(ttl);
+        self.reservation_ttl = ttl;
         self
     }
 
     async fn open(self) -> Result<Budget<S>, Error> {
         let zone = Zone::parse("zone", &self.zone)?;
-        if let Some(ttl) = self.reservation_ttl {
-            Hold::new(0, ttl, self.coordination.env().wall())
-                .map_err(|error| BadArgument { what: "reservation_ttl", ..error })?;
-        }
+        Hold::new(0, self.reservation_ttl, self.coordination.env().wall())
+            .map_err(|error| BadArgument { what: "reservation_ttl", ..error })?;
         let caps = Caps { org: ceilings(&self.total)?, seat: ceilings(&self.of_each_account)? };
         let prefix = KeyPrefix::budget(&self.name)?;
         let bucket = self.coordination.bucket_of_budgets().await?;
         let shared = SharedBudget {
             zone_key: prefix.key(&Key::parse(ZONE_KEY)?),
-            budgets: Budgets::over(bucket.clone(), Some(prefix)),
+            ids: ChargeIds::below(bucket.clone(), prefix.clone()),
+            budgets: Budgets::over(bucket.clone(), Some(ProgramBudget { name: self.name.clone(), prefix })),
             coordination: self.coordination,
             name: self.name,
             bucket,
@@ -165,24 +174,44 @@ struct SharedBudget<S: Store> {
     name: String,
     bucket: S::Bucket,
     budgets: Budgets<S>,
+    ids: ChargeIds<S::Bucket>,
     zone: Zone,
     zone_key: Key,
     caps: Caps,
-    reservation_ttl: Option<Duration>,
+    reservation_ttl: Duration,
     /// When this process last stored the zone.
     zone_written: Mutex<Option<Timestamp>>,
 }
 
 impl<S: Store> SharedBudget<S> {
-    /// The fleet's time and its windows. A charge in another zone, or by a clock that is ahead, would end the day for all.
+    /// The fleet's time. A charge by a clock that is ahead would end the day for all.
+    fn now(&self) -> Timestamp {
+        self.coordination.clocks().offsets(self.coordination.env()).fleet_time()
+    }
+
+    /// The time and its windows, without a request. It is for the end of a reservation, whose zone was checked before.
+    fn current_windows(&self) -> Result<(Timestamp, Windows), BadArgument> {
+        let now = self.now();
+        Ok((now, Windows::at(now, &self.zone)?))
+    }
+
+    /// As [`SharedBudget::current_windows`], and keeps the zone stored. A charge in another zone would end the day for all.
     async fn windows(&self) -> Result<(Timestamp, Windows), Error> {
-        let now = self.coordination.clocks().offsets(self.coordination.env()).fleet_time();
+        let now = self.now();
         let written = *self.zone_written.lock();
         if written.is_none_or(|written| written.duration_until(now).unsigned_abs() >= ZONE_REFRESH_INTERVAL) {
             Box::pin(self.store_zone()).await?;
             *self.zone_written.lock() = Some(now);
         }
-        Ok((now, Windows::at(now, &self.zone)?))
+        Ok(self.current_windows()?)
+    }
+
+    fn reservations(&self) -> Reservations<S> {
+        Reservations { coordination: self.coordination.clone(), budgets: self.budgets.clone(), ids: self.ids.clone() }
+    }
+
+    fn in_doubt(&self, op: &'static str, cause: Cause) -> Unknown {
+        Unknown::in_flight(op, format!("budget {:?}", self.name), cause)
     }
 
     async fn store_zone(&self) -> Result<(), Error> {
@@ -208,85 +237,134 @@ impl<S: Store> Budget<S> {
         Budget { shared: self.shared.clone(), account: Some(name.into()) }
     }
 
-    fn checked_account(&self) -> Result<Option<&str>, BadArgument> {
-        let Some(account) = self.account.as_deref() else { return Ok(None) };
-        Scope::Seat(account.into()).key().map_err(|error| BadArgument { what: "account", ..error })?;
-        Ok(Some(account))
-    }
-
     /// Counts tokens that are already spent. Returns what is [used](Budget::used) now, or the ceiling that they have passed.
     ///
-    /// The tokens count in both cases. To stay below a ceiling, [reserve](Budget::reserve) instead.
+    /// The tokens count in both cases, and also if you drop the future. To stay below a ceiling, [reserve](Budget::reserve)
+    /// instead. A charge of 0 writes nothing, and is refused if no token is left.
     ///
     /// # Errors
-    /// An invalid account, or more than 10^15 tokens; or unknown. Then stop spending, but do not report the budget as spent. The tokens may be counted, so a
-    /// repeat can count them twice.
+    /// An invalid account, or more than 10^15 tokens; or unknown. Then stop spending, but do not report the budget as spent. The
+    /// tokens may be counted, so repeat only a [charge with an id](Budget::charge_with_id).
     pub async fn charge(&self, tokens: u64) -> Result<Result<Usage, Refused>, Error> {
-        check_tokens(tokens)?;
-        let SharedBudget { budgets, caps, .. } = &*self.shared;
-        let (now, windows) = self.shared.windows().await?;
-        let (gate, usage) = match self.checked_account()? {
-            None => Box::pin(budgets.charge_org(tokens, &windows, caps.org, now)).await?,
-            Some(account) => match Box::pin(budgets.charge(account, tokens, &windows, caps, now)).await {
-                Ok(charge) => (charge.gate, charge.counters.seat),
-                Err(ChargeError::BadArgument(error)) => return Err(error.into()),
-                Err(ChargeError::Unknown(unknown)) => return Err(unknown.into()),
-                // The total has the tokens already.
-                Err(ChargeError::SeatUncounted { unknown, .. }) => return Err(unknown.after(Landing::InFlight).into()),
-            },
-        };
-        Ok(match gate {
-            Gate::Admitted => Ok(usage),
-            Gate::Refused(refused) => Err(refused),
-        })
+        self.charge_under(None, tokens).await
     }
 
-    /// Holds the most that a call can cost, if it fits beside all that is spent and reserved. A refusal costs nothing.
+    /// As [`Budget::charge`], but safe to repeat in any process. For 32 days, a repeat counts nothing, and gets the first result.
+    ///
+    /// All accounts of a budget share the ids. An id is any text of up to 128 bytes, and costs two more writes.
     ///
     /// # Errors
-    /// An invalid account or amount; or unknown. Do not make the call. Tokens in doubt may later count as spent.
-    pub async fn reserve(&self, tokens: u64) -> Result<Result<Reserved<S>, NoRoom>, Error> {
-        let (now, windows) = self.shared.windows().await?;
-        let mut terms = Terms::new(self.checked_account()?, tokens, self.shared.caps);
-        terms.ttl = self.shared.reservation_ttl.unwrap_or(terms.ttl);
-        let reservation = Box::pin(self.shared.budgets.reserve(&terms, &windows, now)).await?;
-        Ok(reservation.map(|reservation| Reserved { shared: self.shared.clone(), reservation }))
+    /// Also an id that was used with another account or amount. Limit your repeats: if a process dies during its charge, that id
+    /// stays unknown.
+    pub async fn charge_with_id(&self, id: &str, tokens: u64) -> Result<Result<Usage, Refused>, Error> {
+        self.charge_under(Some(id), tokens).await
     }
 
-    /// What the account has spent, or without one the whole budget: `day.spent`, `week.spent` and `month.spent`.
+    async fn charge_under(&self, id: Option<&str>, tokens: u64) -> Result<Result<Usage, Refused>, Error> {
+        check_tokens(tokens)?;
+        self.check_account()?;
+        let charge = Box::pin(self.clone().count(id.map(str::to_owned), tokens));
+        let receipt = outliving(self.shared.coordination.env(), charge)
+            .await
+            .map_err(|cause| self.shared.in_doubt("charge", cause))??;
+        let unreadable = || self.shared.in_doubt("charge", Cause::Undecodable("its receipt lacks a window".into()));
+        let result = receipt.result(&self.shared.zone).ok_or_else(unreadable)?;
+        Ok(result.map_err(|(scope, refusal)| Refused { scope, refusal }))
+    }
+
+    async fn count(self, id: Option<String>, tokens: u64) -> Result<Receipt, Error> {
+        let shared = self.shared.clone();
+        let account = self.account.as_deref().map(str::to_owned);
+        let (now, windows) = shared.windows().await?;
+        let charge = async move {
+            let SharedBudget { budgets, caps, .. } = &*self.shared;
+            let charge = budgets.charge_for_receipt(self.account.as_deref(), tokens, &windows, caps, now);
+            Box::pin(charge).await.map_err(|error| match error {
+                ChargeError::BadArgument(error) => StoreError::from(error),
+                ChargeError::Unknown(unknown) => unknown.into(),
+                // The total has the tokens already.
+                ChargeError::SeatUncounted { unknown, .. } => unknown.after(Landing::InFlight).into(),
+            })
+        };
+        let Some(id) = id else { return Ok(charge.await?) };
+        let SharedBudget { coordination, ids, .. } = &*shared;
+        let record = ChargeRecord::begun(format!("{:016x}", coordination.env().random()), account, tokens);
+        let count = async move { Ok(Progress::Counted(charge.await?)) };
+        let is_in_doubt = |error: &IdError| matches!(error, IdError::InDoubt(_));
+        match coordination.count_once_among(ids.clone(), (id.clone(), record), count, is_in_doubt).await {
+            Ok(Progress::Counted(receipt)) => Ok(receipt),
+            Ok(_) => Err(error_of_id(&id, IdError::Reused)),
+            Err(error) => Err(error_of_id(&id, error)),
+        }
+    }
+
+    /// Holds the most that a call can cost, if it fits beside all that is spent and reserved.
+    ///
+    /// A refusal costs nothing. Nor does a call whose future you drop, or whose answer is unknown: the engine frees what it may
+    /// have reserved, once the brokers answer.
+    ///
+    /// # Errors
+    /// An invalid account or amount; or unknown. Do not make the call.
+    pub async fn reserve(&self, tokens: u64) -> Result<Result<Reserved<S>, NoRoom>, Error> {
+        let terms = self.terms(tokens)?;
+        let (now, windows) = self.shared.windows().await?;
+        let reservation = Box::pin(self.shared.budgets.reserve(&terms, &windows, now)).await?;
+        Ok(reservation.map(|reservation| Reserved::new(self.clone(), reservation.hold(), Settlement::Own(reservation))))
+    }
+
+    /// As [`Budget::reserve`], but any process can repeat it, and [settle](Budget::settle_with_id) it. For 32 days, a repeat gets
+    /// the first reservation, also after its settlement, and reserves nothing more. A refusal leaves the id free.
+    ///
+    /// # Errors
+    /// Also an id that was used with another account or amount. After unknown or a dropped future, the reservation may stay for
+    /// the repeat. So repeat the call, or settle 0 tokens under its id.
+    pub async fn reserve_with_id(&self, id: &str, tokens: u64) -> Result<Result<Reserved<S>, NoRoom>, Error> {
+        let terms = self.terms(tokens)?;
+        let (now, windows) = self.shared.windows().await?;
+        let held = Box::pin(self.shared.reservations().reserve(id, &terms, &windows, now)).await;
+        let held = held.map_err(|error| error_of_id(id, error))?;
+        Ok(held.map(|hold| Reserved::new(self.clone(), hold, Settlement::ById(id.to_owned()))))
+    }
+
+    /// As [`Reserved::settle`], for the reservation with this id, on the account that made it. It is safe to repeat in any
+    /// process. Returns `false`, and counts nothing, if no reservation has the id.
+    ///
+    /// # Errors
+    /// An invalid id or amount, another amount than that of an earlier settlement, or unknown.
+    pub async fn settle_with_id(&self, id: &str, tokens: u64) -> Result<bool, Error> {
+        let (now, windows) = self.shared.current_windows()?;
+        let settled = Box::pin(self.shared.reservations().settle(id, tokens, &windows, now)).await;
+        Ok(settled.map_err(|error| error_of_id(id, error))?.is_some())
+    }
+
+    /// What the account has used, or without one the whole budget: `day.spent`, `week.spent` and `month.spent`. Each window also
+    /// has `reserved`, the tokens of open reservations. A new one must fit beside both.
     ///
     /// # Errors
     /// An invalid account, or unknown.
     pub async fn used(&self) -> Result<Usage, Error> {
-        let (_, windows) = self.shared.windows().await?;
-        Ok(match self.checked_account()? {
-            None => self.shared.budgets.used_org(&windows).await?,
-            Some(account) => self.shared.budgets.used(account, &windows).await?.seat,
-        })
-    }
-}
-
-/// Tokens that [`Budget::reserve`] holds.
-#[must_use = "without a settlement, all its tokens count as spent"]
-pub struct Reserved<S: Store = Buckets<Nats>> {
-    shared: Arc<SharedBudget<S>>,
-    reservation: Reservation,
-}
-
-impl<S: Store> Reserved<S> {
-    /// Counts what the call has really cost, also above the reservation, and frees the rest.
-    ///
-    /// # Errors
-    /// More than 10^15 tokens, or unknown. The whole reservation may then count as spent.
-    pub async fn settle(self, tokens: u64) -> Result<(), Error> {
-        check_tokens(tokens)?;
         let (now, windows) = self.shared.windows().await?;
-        Ok(Box::pin(self.shared.budgets.settle(self.reservation, tokens, &windows, now)).await?)
+        Ok(self.shared.budgets.meter(self.account.as_deref(), &windows, now).await?)
+    }
+
+    fn check_account(&self) -> Result<(), BadArgument> {
+        self.shared.budgets.check_seat(self.account.as_deref())
+    }
+
+    fn terms(&self, tokens: u64) -> Result<Terms, BadArgument> {
+        self.check_account()?;
+        let mut terms = Terms::new(self.account.as_deref(), tokens, self.shared.caps);
+        terms.ttl = self.shared.reservation_ttl;
+        Ok(terms)
     }
 }
 
-impl<S: Store> std::fmt::Debug for Reserved<S> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.reservation.fmt(f)
+fn error_of_id(id: &str, error: IdError) -> Error {
+    match error {
+        IdError::BadArgument(error) => error.into(),
+        IdError::Reused => {
+            BadArgument::new("id", id, "an earlier call with it had another account or another amount").into()
+        }
+        IdError::Unanswered(unknown) | IdError::InDoubt(unknown) => unknown.into(),
     }
 }

@@ -1,20 +1,19 @@
 //! Counts tokens once for each id. An attempt writes the id's record first, and only the one that has written it counts.
 //!
-//! Uses the slot `ledger`. See `docs/internals/budgets.md`. Tests: `engine/node/src/http/services/charges/tests.rs`.
+//! Uses [`ChargeIds`]. See `docs/internals/budgets.md`. Tests: `engine/node/src/http/services/charges/tests.rs`.
 
 use std::time::Duration;
 
-use coordproto::answer::{BadArgument, Error, Landing, Unknown};
+use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
 use coordproto::record::charge::{ChargeRecord, Progress};
 use tokio::sync::oneshot;
 
 use super::Coordination;
 use crate::backoff::Backoff;
+use crate::election;
+pub use crate::slots::budgets::SETTLE_WITHIN;
+use crate::slots::ledger::ChargeIds;
 use crate::store::{Last, Store};
-use crate::{election, tasks};
-
-/// How long a process goes on with a charge that has no result: as long as the ledger keeps its id by default.
-pub const SETTLE_WITHIN: Duration = coordproto::slot::days(7);
 
 /// How long a repeat waits for an attempt that is under way, and how often it looks.
 const RESULT_WITHIN: Duration = Duration::from_secs(2);
@@ -34,8 +33,8 @@ pub enum IdError {
     #[error(transparent)]
     Unanswered(Unknown),
     /// The tokens may be counted. Repeat the request.
-    #[error("{0}")]
-    InDoubt(String),
+    #[error(transparent)]
+    InDoubt(Unknown),
 }
 
 impl From<Error> for IdError {
@@ -43,7 +42,7 @@ impl From<Error> for IdError {
         match error {
             Error::BadArgument(error) => error.into(),
             Error::Unknown(unknown) if unknown.landing == Landing::Settled => IdError::Unanswered(unknown),
-            Error::Unknown(unknown) => IdError::InDoubt(unknown.to_string()),
+            Error::Unknown(unknown) => IdError::InDoubt(unknown),
         }
     }
 }
@@ -58,22 +57,34 @@ impl<S: Store> Coordination<S> {
     /// That of `count`, or an [`IdError`].
     pub async fn count_once<E: From<IdError> + Send + 'static>(
         &self,
+        attempt: (String, ChargeRecord),
+        count: impl Future<Output = Result<Progress, E>> + Send + 'static,
+        is_in_doubt: fn(&E) -> bool,
+    ) -> Result<Progress, E> {
+        self.count_once_among(self.ledger().charge_ids(), attempt, count, is_in_doubt).await
+    }
+
+    /// As [`Coordination::count_once`], among the `ids` of any budget.
+    pub(super) async fn count_once_among<E: From<IdError> + Send + 'static>(
+        &self,
+        ids: ChargeIds<S::Bucket>,
         (id, mut record): (String, ChargeRecord),
         count: impl Future<Output = Result<Progress, E>> + Send + 'static,
         is_in_doubt: fn(&E) -> bool,
     ) -> Result<Progress, E> {
         let this = self.clone();
+        let asked_id = id.clone();
         let (reply, replied) = oneshot::channel();
-        tasks::detach(election::wait(self.env(), async move {
+        self.env().detach(election::wait(self.env(), async move {
             let mut own = None;
-            let is_stored = match this.take_id(&id, &record, &mut own).await {
-                Ok(Some(earlier)) => return drop(reply.send(repeat(earlier, &record).map_err(E::from))),
+            let is_stored = match this.take_id(&ids, &id, &record, &mut own).await {
+                Ok(Some(earlier)) => return drop(reply.send(repeat(&id, earlier, &record).map_err(E::from))),
                 Err(Error::BadArgument(error)) => return drop(reply.send(Err(IdError::from(error).into()))),
                 Err(Error::Unknown(unknown)) => {
                     // Without the record, nothing is known of earlier attempts.
-                    drop(reply.send(Err(IdError::InDoubt(unknown.to_string()).into())));
+                    drop(reply.send(Err(IdError::InDoubt(unknown.clone().after(Landing::InFlight)).into())));
                     record.progress = Progress::Void;
-                    unknown.landing == Landing::Settled || this.store_result(&id, &record, None).await
+                    unknown.landing == Landing::Settled || this.store_result(&ids, &id, &record, None).await
                 }
                 Ok(None) => {
                     let counted = election::wait_until(Some(this.env().now() + SETTLE_WITHIN), count).await;
@@ -83,16 +94,16 @@ impl<S: Store> Coordination<S> {
                         Err(_) => Progress::Void,
                     };
                     // The record comes first, so that a repeat after the reply finds the result.
-                    let is_stored = election::wait_until(None, this.store_result(&id, &record, own)).await;
+                    let is_stored = election::wait_until(None, this.store_result(&ids, &id, &record, own)).await;
                     drop(reply.send(counted));
                     is_stored
                 }
             };
             if !is_stored {
-                this.keep_storing(&id, &record).await;
+                this.keep_storing(&ids, &id, &record).await;
             }
         }));
-        self.in_time(replied).await?
+        self.in_time(&asked_id, replied).await?
     }
 
     pub(super) fn env(&self) -> &crate::env::Env {
@@ -100,25 +111,27 @@ impl<S: Store> Coordination<S> {
     }
 
     /// The reply of a task that goes on without its caller.
-    pub(super) async fn in_time<T>(&self, replied: oneshot::Receiver<T>) -> Result<T, IdError> {
-        let why = match self.env().within(self.env().now() + election::OVER_WITHIN, replied).await {
+    pub(super) async fn in_time<T>(&self, id: &str, replied: oneshot::Receiver<T>) -> Result<T, IdError> {
+        let cause = match self.env().within(self.env().now() + election::OVER_WITHIN, replied).await {
             Ok(Ok(reply)) => return Ok(reply),
-            Ok(Err(_)) => "the node is stopping",
-            Err(_) => "the store has not answered yet. The node goes on, and a repeat gets the result",
+            // The process shuts down.
+            Ok(Err(_)) => Cause::Disconnected,
+            Err(_) => Cause::Timeout,
         };
-        Err(IdError::InDoubt(why.to_owned()))
+        Err(IdError::InDoubt(Unknown::in_flight("request", id, cause)))
     }
 
     /// Takes the id, or returns the record of an earlier attempt. It waits a moment for one that is under way.
     async fn take_id(
         &self,
+        ids: &ChargeIds<S::Bucket>,
         id: &str,
         record: &ChargeRecord,
         own: &mut Option<Last>,
     ) -> Result<Option<ChargeRecord>, Error> {
         let until = self.env().now() + self.allow_for_distance(RESULT_WITHIN, 8);
         loop {
-            match Box::pin(self.ledger().note_charge_over(id, record, own)).await? {
+            match Box::pin(ids.note_charge_over(id, record, own)).await? {
                 Some(earlier) if earlier.progress == Progress::Begun && self.env().now() < until => {}
                 found => return Ok(found),
             }
@@ -127,18 +140,24 @@ impl<S: Store> Coordination<S> {
     }
 
     /// Writes the end of an attempt. Returns whether the store has answered.
-    async fn store_result(&self, id: &str, record: &ChargeRecord, mut own: Option<Last>) -> bool {
-        let Err(error) = Box::pin(self.ledger().note_charge_over(id, record, &mut own)).await else { return true };
+    async fn store_result(
+        &self,
+        ids: &ChargeIds<S::Bucket>,
+        id: &str,
+        record: &ChargeRecord,
+        mut own: Option<Last>,
+    ) -> bool {
+        let Err(error) = Box::pin(ids.note_charge_over(id, record, &mut own)).await else { return true };
         tracing::debug!(%error, "charge_result_unanswered");
         false
     }
 
-    async fn keep_storing(&self, id: &str, record: &ChargeRecord) {
+    async fn keep_storing(&self, ids: &ChargeIds<S::Bucket>, id: &str, record: &ChargeRecord) {
         let mut retry = Backoff::default();
         let until = self.env().now() + SETTLE_WITHIN;
         while self.env().now() < until {
             retry.wait(self.env()).await;
-            if self.store_result(id, record, None).await {
+            if self.store_result(ids, id, record, None).await {
                 return;
             }
         }
@@ -147,14 +166,14 @@ impl<S: Store> Coordination<S> {
 }
 
 /// The answer to a request whose id an earlier attempt has.
-pub(super) fn repeat(earlier: ChargeRecord, asked: &ChargeRecord) -> Result<Progress, IdError> {
+pub(super) fn repeat(id: &str, earlier: ChargeRecord, asked: &ChargeRecord) -> Result<Progress, IdError> {
     if (&earlier.seat, earlier.tokens) != (&asked.seat, asked.tokens) {
         return Err(IdError::Reused);
     }
-    let state = match earlier.progress {
-        Progress::Begun => "has no result yet",
-        Progress::InDoubt | Progress::Void => "ended in doubt, and stays so",
+    let cause = match earlier.progress {
+        Progress::Begun => Cause::EarlierUnfinished,
+        Progress::InDoubt | Progress::Void => Cause::EarlierInDoubt,
         result => return Ok(result),
     };
-    Err(IdError::InDoubt(format!("an earlier charge with this id {state}")))
+    Err(IdError::InDoubt(Unknown::in_flight("repeat", id, cause)))
 }

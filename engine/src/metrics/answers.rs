@@ -43,7 +43,7 @@ impl Failure for Unknown {
             Cause::Unavailable { .. } | Cause::BucketLost(_) => Answer::Unavailable,
             Cause::Stale { .. } | Cause::Refused => Answer::Stale,
             Cause::Garbage(_) | Cause::Undecodable(_) | Cause::LaterProtocol(_) => Answer::Unreadable,
-            Cause::Contended { .. } => Answer::Contended,
+            Cause::Contended { .. } | Cause::EarlierUnfinished | Cause::EarlierInDoubt => Answer::Contended,
             Cause::TooMany { .. } | Cause::TooLarge(_) => Answer::TooLarge,
         })
     }

@@ -6,7 +6,7 @@
 //! - If the seat's write fails, the company's record stays. [`ChargeError::SeatUncounted`] has the missing tokens.
 //! - A charge is never counted twice. After a lost reply, the next read tells whether the write was stored; see
 //!   [`coordproto::attempt`].
-//! - A charge waits 12 s for its result, or as long as [`election::wait_until`] says.
+//! - A charge waits 12 s for its result, or as long as [`election::wait_until`](crate::election::wait_until) says.
 //! - Charges that wait for the same record share one write.
 //! - When the result is unknown, the round stops as in an outage: [`FailsClosed::fails_closed`].
 //!
@@ -15,43 +15,46 @@
 mod company;
 mod counter;
 mod meters;
+mod outliving;
+mod place;
 mod reservations;
 mod restamp;
 mod room;
 
 use std::fmt;
-use std::future::Future;
 use std::sync::Arc;
 
-use coordproto::answer::{BadArgument, Cause, Error, Unknown};
+use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::batch::Item;
-use coordproto::key::{Key, KeyPrefix};
 use coordproto::record::budget::Scope;
+use coordproto::record::charge::{Receipt, Spent};
+use coordproto::reserve;
 use coordproto::slot::BUDGETS;
-use coordproto::tally::{self, Ceilings, Charged, Refusal, Usage, Verdict};
+use coordproto::tally::{Ceilings, Charged, Refusal, Usage, Verdict};
 use coordproto::window::Windows;
 use futures_util::future::try_join;
 use jiff::Timestamp;
-use tokio::sync::oneshot;
 
+pub use self::outliving::SETTLE_WITHIN;
+pub(crate) use self::outliving::outliving;
+use self::place::Place;
+pub(crate) use self::place::ProgramBudget;
 pub use self::reservations::{NoRoom, Reservation, Shortage, Terms};
-use crate::election;
 use crate::metrics::answers::{Answer, Failure};
 use crate::slots::Settings;
-use crate::slots::budgets::counter::{Caller, Counter, Job, record};
-use crate::store::{Bucket, OpenError, Store, operation};
-use crate::tasks;
+use crate::slots::budgets::counter::{Counter, Job};
+use crate::store::{OpenError, Store, operation};
 
 /// The budgets of a company. Clones share one queue of charges.
 pub struct Budgets<S: Store> {
     counter: Arc<Counter<S::Bucket>>,
-    /// Where the records of a program's budget lie. `None` for the company's.
-    prefix: Option<KeyPrefix>,
+    /// `None` for the company's.
+    program: Option<Arc<ProgramBudget>>,
 }
 
 impl<S: Store> Clone for Budgets<S> {
     fn clone(&self) -> Self {
-        Budgets { counter: self.counter.clone(), prefix: self.prefix.clone() }
+        Budgets { counter: self.counter.clone(), program: self.program.clone() }
     }
 }
 
@@ -192,32 +195,6 @@ impl FailsClosed for Result<Charge, ChargeError> {
     }
 }
 
-/// A scope and the key of its record.
-#[derive(Clone)]
-struct Place {
-    scope: Scope,
-    key: Key,
-}
-
-impl Place {
-    fn new(prefix: Option<&KeyPrefix>, scope: Scope) -> Result<Place, BadArgument> {
-        let key = scope.key()?;
-        Ok(Place { scope, key: prefix.map(|prefix| prefix.key(&key)).unwrap_or(key) })
-    }
-
-    fn org(prefix: Option<&KeyPrefix>) -> Place {
-        Place::new(prefix, Scope::Org).expect("it is made of literal bytes")
-    }
-
-    fn told(&self, op: &'static str, unknown: Unknown) -> Unknown {
-        unknown.during(op, self.scope.to_string())
-    }
-
-    fn undecodable(&self, op: &'static str, cause: Cause) -> Unknown {
-        Unknown::settled(op, self.scope.to_string(), cause)
-    }
-}
-
 impl<S: Store> Budgets<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
@@ -227,16 +204,28 @@ impl<S: Store> Budgets<S> {
         Ok(Budgets::over(settings.open(store, &BUDGETS).await?, None))
     }
 
-    pub(crate) fn over(bucket: S::Bucket, prefix: Option<KeyPrefix>) -> Budgets<S> {
-        Budgets { counter: Arc::new(Counter::new(bucket, Place::org(prefix.as_ref()).key)), prefix }
+    pub(crate) fn over(bucket: S::Bucket, program: Option<ProgramBudget>) -> Budgets<S> {
+        let program = program.map(Arc::new);
+        Budgets { counter: Arc::new(Counter::new(bucket, Place::org(program.as_ref()).key)), program }
     }
 
     fn org(&self) -> Place {
-        Place::org(self.prefix.as_ref())
+        Place::org(self.program.as_ref())
     }
 
     fn seat(&self, handle: &str) -> Result<Place, BadArgument> {
-        Place::new(self.prefix.as_ref(), Scope::Seat(handle.into()))
+        Place::new(self.program.as_ref(), Scope::Seat(handle.into()))
+    }
+
+    /// Refuses a handle that no record can have.
+    pub(crate) fn check_seat(&self, handle: Option<&str>) -> Result<(), BadArgument> {
+        handle.map_or(Ok(()), |handle| self.seat(handle).map(drop))
+    }
+
+    /// The company, and the seat if there is one.
+    fn places(&self, seat: Option<&str>) -> Result<Vec<Place>, BadArgument> {
+        let seat = seat.map(|seat| self.seat(seat)).transpose()?;
+        Ok([self.org()].into_iter().chain(seat).collect())
     }
 
     /// Like [`Budgets::open`], but every charge gets its own write. Benchmarks compare the two.
@@ -245,7 +234,7 @@ impl<S: Store> Budgets<S> {
     /// As [`Budgets::open`].
     pub async fn open_uncombined(store: &S, settings: &Settings) -> Result<Budgets<S>, OpenError> {
         let bucket = settings.open(store, &BUDGETS).await?;
-        Ok(Budgets { counter: Arc::new(Counter::uncombined(bucket, 1)), prefix: None })
+        Ok(Budgets { counter: Arc::new(Counter::uncombined(bucket, 1)), program: None })
     }
 
     /// Charges a seat and the company in the given windows. `now` is the caller's clock. A charge of 0 tokens writes
@@ -264,20 +253,9 @@ impl<S: Store> Budgets<S> {
         caps: &Caps,
         now: Timestamp,
     ) -> Result<Charge, ChargeError> {
-        operation::write(&self.counter.bucket, async {
-            let seat = self.seat(seat)?;
-            let share = |ceilings| Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
-            let (org, own) = self.both("charge", &seat, share(caps.org), share(caps.seat)).await?;
-            let refused = [(Scope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
-                let Verdict::Refused(refusal) = charged.verdict else { return None };
-                Some(Refused { scope, refusal })
-            });
-            let named = refused.reduce(later);
-            let gate = named.map_or(Gate::Admitted, Gate::Refused);
-            Ok(Charge { gate, counters: Counters { org: org.usage, seat: own.usage } })
-        })
-        .no_if(|charge| charge.gate != Gate::Admitted)
-        .await
+        operation::write(&self.counter.bucket, self.judge_both(seat, tokens, windows, caps, now))
+            .no_if(|charge| charge.gate != Gate::Admitted)
+            .await
     }
 
     /// As [`Budgets::charge`], for tokens that belong to no seat. Returns the decision and the company's counters.
@@ -291,13 +269,39 @@ impl<S: Store> Budgets<S> {
         ceilings: Ceilings,
         now: Timestamp,
     ) -> Result<(Gate, Usage), Unknown> {
+        operation::write(&self.counter.bucket, self.judge_org(tokens, windows, ceilings, now))
+            .no_if(|(gate, _)| *gate != Gate::Admitted)
+            .await
+    }
+
+    /// As [`Budgets::charge`], or as [`Budgets::charge_org`] without a seat. The result can be stored under an id.
+    ///
+    /// # Errors
+    /// As [`Budgets::charge`].
+    pub async fn charge_for_receipt(
+        &self,
+        seat: Option<&str>,
+        tokens: u64,
+        windows: &Windows,
+        caps: &Caps,
+        now: Timestamp,
+    ) -> Result<Receipt, ChargeError> {
         operation::write(&self.counter.bucket, async {
-            let share = Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
-            let Charged { verdict, usage } = self.one("charge", self.org(), share).await?;
-            let Verdict::Refused(refusal) = verdict else { return Ok((Gate::Admitted, usage)) };
-            Ok((Gate::Refused(Refused { scope: Scope::Org, refusal }), usage))
+            let (gate, spent) = if let Some(seat) = seat {
+                let Charge { gate, counters } = self.judge_both(seat, tokens, windows, caps, now).await?;
+                (gate, Spent::new((&counters.org, &caps.org), Some((&counters.seat, &caps.seat))))
+            } else {
+                let (gate, usage) = self.judge_org(tokens, windows, caps.org, now).await?;
+                (gate, Spent::new((&usage, &caps.org), None))
+            };
+            let Gate::Refused(refused) = gate else { return Ok(Receipt::new(spent, None)) };
+            let seat = match refused.scope {
+                Scope::Org => None,
+                Scope::Seat(handle) => Some(handle.into()),
+            };
+            Ok(Receipt::new(spent, Some((seat, refused.refusal.window.label.period()))))
         })
-        .no_if(|(gate, _)| *gate != Gate::Admitted)
+        .no_if(|receipt| receipt.refused_by.is_some())
         .await
     }
 
@@ -350,9 +354,9 @@ impl<S: Store> Budgets<S> {
                 let refusal = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
                 let counter = self.counter.clone();
                 let at = place.key.clone();
-                let stamped =
-                    outliving(|caller| async move { counter.count(&at, Job::Charge(refusal), Some(caller)).await });
-                let stamped = stamped.await.unwrap_or_else(|| Err(ended("refuse", &place.scope)));
+                let stamped = self
+                    .for_caller(|caller| async move { counter.count(&at, Job::Charge(refusal), Some(caller)).await });
+                let stamped = stamped.await.unwrap_or_else(|cause| Err(place.in_doubt("refuse", cause)));
                 let Verdict::Refused(refusal) = stamped.map_err(|unknown| place.told("refuse", unknown))?.verdict
                 else {
                     return Ok::<_, Unknown>(None);
@@ -363,11 +367,8 @@ impl<S: Store> Budgets<S> {
                 return Ok(stamp(&seat, caps.seat).await?);
             };
             // A refusal names the window that ends last, of both scopes.
-            let found = self.counter.bucket.get(&seat.key).await.map_err(|unknown| seat.told("refuse", unknown))?;
-            let value = found.and_then(|version| version.value);
-            let record = record(value.as_ref()).map_err(|cause| seat.undecodable("refuse", cause))?;
-            let (_, refusal) = tally::refuse(record.as_ref(), windows, &caps.seat, now);
-            let own = refusal.map(|refusal| Refused { scope: seat.scope, refusal });
+            let usage = self.read("refuse", &seat, windows, now).await?;
+            let own = reserve::spent_window(&usage, &caps.seat).map(|refusal| Refused { scope: seat.scope, refusal });
             Ok(own.into_iter().chain([company]).reduce(later))
         })
         .no_if(Option::is_some)
@@ -379,35 +380,36 @@ impl<S: Store> Budgets<S> {
         self.counter.company.as_ref().is_some_and(|(_, company)| company.counts_for_others())
     }
 
-    /// The current counters of a seat and of the company.
-    ///
-    /// # Errors
-    /// An invalid handle, before anything is sent; or unknown, also when a record cannot be read.
-    pub async fn used(&self, seat: &str, windows: &Windows) -> Result<Counters, Error> {
-        operation::read(&self.counter.bucket, async {
-            let seat = self.seat(seat)?;
-            let org = self.org();
-            let (org, seat) = try_join(self.read("used", &org, windows), self.read("used", &seat, windows)).await?;
-            Ok(Counters { org, seat })
-        })
-        .await
+    async fn judge_both(
+        &self,
+        seat: &str,
+        tokens: u64,
+        windows: &Windows,
+        caps: &Caps,
+        now: Timestamp,
+    ) -> Result<Charge, ChargeError> {
+        let seat = self.seat(seat)?;
+        let share = |ceilings| Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+        let (org, own) = self.both("charge", &seat, share(caps.org), share(caps.seat)).await?;
+        let refused = [(Scope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
+            let Verdict::Refused(refusal) = charged.verdict else { return None };
+            Some(Refused { scope, refusal })
+        });
+        let gate = refused.reduce(later).map_or(Gate::Admitted, Gate::Refused);
+        Ok(Charge { gate, counters: Counters { org: org.usage, seat: own.usage } })
     }
 
-    /// The company's current counters, in one request.
-    ///
-    /// # Errors
-    /// Unknown, also when the record cannot be read.
-    pub async fn used_org(&self, windows: &Windows) -> Result<Usage, Unknown> {
-        operation::read(&self.counter.bucket, self.read("used", &self.org(), windows)).await
-    }
-
-    /// The counters of every scope that has a record, by key.
-    ///
-    /// # Errors
-    /// Unknown, also when one record cannot be read; the error names it.
-    /// Only a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn usage(&self, windows: &Windows) -> Result<Vec<(Scope, Usage)>, Unknown> {
-        operation::list(&self.counter.bucket, self.list(|record| Ok(tally::used(record, windows)))).await
+    async fn judge_org(
+        &self,
+        tokens: u64,
+        windows: &Windows,
+        ceilings: Ceilings,
+        now: Timestamp,
+    ) -> Result<(Gate, Usage), Unknown> {
+        let share = Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+        let Charged { verdict, usage } = self.one("charge", self.org(), share).await?;
+        let Verdict::Refused(refusal) = verdict else { return Ok((Gate::Admitted, usage)) };
+        Ok((Gate::Refused(Refused { scope: Scope::Org, refusal }), usage))
     }
 
     /// Counts a charge on the company and then on the seat.
@@ -425,7 +427,7 @@ impl<S: Store> Budgets<S> {
         }
         let counter = self.counter.clone();
         let seat = seat.clone();
-        let counted = outliving(|caller| async move {
+        let counted = self.for_caller(|caller| async move {
             let company = counter.count(&org.key, Job::Charge(org_share), Some(caller)).await;
             let company = match company {
                 Err(unknown) if unknown.op != company::JUDGE_COUNTED => return Err(org.told(op, unknown).into()),
@@ -437,14 +439,14 @@ impl<S: Store> Budgets<S> {
                 Err(unknown) => {
                     let unknown = seat.told(op, unknown);
                     // Log it here: the caller may have dropped the future.
-                    tracing::error!(scope = %seat.scope, tokens, %unknown, "coord_kv_budget_spend_uncounted");
+                    tracing::error!(scope = %seat, tokens, %unknown, "coord_kv_budget_spend_uncounted");
                     let company = company?;
                     let Scope::Seat(seat) = seat.scope else { unreachable!("it is a seat's") };
                     Err(ChargeError::SeatUncounted { seat, tokens, org: Box::new(company.usage), unknown })
                 }
             }
         });
-        counted.await.unwrap_or_else(|| Err(ended(op, &Scope::Org).into()))
+        counted.await.unwrap_or_else(|cause| Err(self.org().in_doubt(op, cause).into()))
     }
 
     async fn post_one(&self, place: Place, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
@@ -459,20 +461,21 @@ impl<S: Store> Budgets<S> {
         }
         let counter = self.counter.clone();
         let at = place.key.clone();
-        let counted = outliving(|caller| async move { counter.count(&at, Job::Charge(share), Some(caller)).await });
-        let counted = counted.await.unwrap_or_else(|| Err(ended(op, &place.scope)));
+        let counted =
+            self.for_caller(|caller| async move { counter.count(&at, Job::Charge(share), Some(caller)).await });
+        let counted = counted.await.unwrap_or_else(|cause| Err(place.in_doubt(op, cause)));
         counted.map_err(|unknown| place.told(op, unknown))
     }
 
-    /// The result of a charge of 0 tokens.
+    /// The result of a charge of 0 tokens. For a turn it is no charge. A program asks with it whether to go on.
     async fn nothing(&self, op: &'static str, place: &Place, share: &Item) -> Result<Charged, Unknown> {
-        let usage = self.read(op, place, &share.windows).await?;
-        let verdict = if share.check.is_some() { Verdict::Admitted } else { Verdict::Unjudged };
-        Ok(Charged { verdict, usage })
-    }
-
-    async fn read(&self, op: &'static str, place: &Place, windows: &Windows) -> Result<Usage, Unknown> {
-        self.show(op, place, |record| Ok(tally::used(record, windows))).await
+        let Some((ceilings, now)) = share.check else {
+            let usage = self.read(op, place, &share.windows, self.time_in(&share.windows)).await?;
+            return Ok(Charged { verdict: Verdict::Unjudged, usage });
+        };
+        let usage = self.read(op, place, &share.windows, now).await?;
+        let refusal = reserve::spent_window(&usage, &ceilings).filter(|_| self.program.is_some());
+        Ok(Charged { verdict: refusal.map_or(Verdict::Admitted, Verdict::Refused), usage })
     }
 }
 
@@ -482,29 +485,6 @@ fn later(one: Refused, other: Refused) -> Refused {
         (refused.refusal.window.end, refused.refusal.window.label.period(), refused.scope == Scope::Org)
     };
     if end(&other) > end(&one) { other } else { one }
-}
-
-/// Runs `work` to its end, even if the caller drops the future. `work` can check whether the caller still waits. Returns
-/// `None` when the process shuts down.
-async fn outliving<T, F>(work: impl FnOnce(Caller) -> F) -> Option<T>
-where
-    T: Send + 'static,
-    F: Future<Output = T> + Send + 'static,
-{
-    let waits = Arc::new(());
-    let work = election::wait_until(election::until(), work(Arc::downgrade(&waits)));
-    let (answer, heard) = oneshot::channel();
-    // The tokens are spent, so the writes must finish without the caller.
-    tasks::detach(async move {
-        let _unheard = answer.send(work.await);
-    });
-    let told = heard.await.ok();
-    drop(waits);
-    told
-}
-
-fn ended(op: &'static str, scope: &Scope) -> Unknown {
-    Unknown::in_flight(op, scope.to_string(), Cause::Disconnected)
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ use coordproto::slot::LEDGER;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
+pub(crate) use self::charges::ChargeIds;
 use crate::safe_default::SafeDefault;
 use crate::slots::Settings;
 use crate::store::create::create;

@@ -158,7 +158,9 @@ pub(crate) async fn change<B: Bucket, T>(
 async fn read_with_retries<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<Last>, Unknown> {
     for waits in 0.. {
         match read_newest(bucket, key, 0, by).await {
-            Err(_) if bucket.env().now() < by => back_off(bucket.env(), waits, 0).await,
+            Err(unknown) if !unknown.cause.is_final() && bucket.env().now() < by => {
+                back_off(bucket.env(), waits, 0).await
+            }
             found => return found,
         }
     }

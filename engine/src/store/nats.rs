@@ -376,7 +376,7 @@ impl NatsBucket {
     /// Whether to send a failed read again before `by`. If all replies stay stale, the stream may have gone back to an older
     /// copy, and only a write shows that.
     async fn should_retry(&self, unknown: &Unknown, by: Instant) -> bool {
-        if self.env().now() >= by || unknown.cause == Cause::Disconnected {
+        if self.env().now() >= by || unknown.cause == Cause::Disconnected || unknown.cause.is_final() {
             return false;
         }
         if matches!(unknown.cause, Cause::Stale { .. }) {
@@ -498,8 +498,14 @@ impl Bucket for NatsBucket {
     async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
         let subject = self.subject(key.as_str());
         let restarts = self.jetstream.restarts();
+        let usual_deadline = self.jetstream.deadline();
         let stored = loop {
-            match self.jetstream.last(&self.stream, &subject, at_least, self.try_deadline(by)).await {
+            let mut answer = self.jetstream.last(&self.stream, &subject, at_least, self.try_deadline(by)).await;
+            if answer.is_err() && self.env().now() >= usual_deadline {
+                // A task can wait days for a leader, but not for a stream that is gone.
+                answer = answer.map_err(|unknown| self.name_loss(unknown));
+            }
+            match answer {
                 // After the stream went back to an older copy, `at_least` no longer applies.
                 Err(unknown) if self.should_retry(&unknown, by).await && self.jetstream.restarts() == restarts => {}
                 answer => break answer.map_err(|unknown| self.name_loss(unknown))?,

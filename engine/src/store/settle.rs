@@ -141,7 +141,8 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
             } else {
                 by
             };
-            let may_continue = |unknown: &Unknown| resends_lost || election::should_retry(env, unknown);
+            let may_continue =
+                |unknown: &Unknown| (resends_lost && !unknown.cause.is_final()) || election::should_retry(env, unknown);
             match bucket.send(key, self.write.clone(), Some(condition), reply_by).await {
                 Ok(Sent::Stored(revision)) => {
                     bucket.notes().saw(key, revision, env.now());
@@ -194,7 +195,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                 waits += 1;
                 let found = match Box::pin(read_newest(bucket, key, known_revision, by)).await {
                     Ok(found) => found,
-                    Err(_) if resends_lost && env.now() < by => continue,
+                    Err(unknown) if resends_lost && !unknown.cause.is_final() && env.now() < by => continue,
                     Err(unknown) => {
                         let landing = if doubt.is_some() { Landing::InFlight } else { Landing::Settled };
                         return Err(unknown.after(landing).into());

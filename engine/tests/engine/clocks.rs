@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use coordproto::backup::Cursor;
 use coordproto::window::{Period, Windows, Zone};
 use engine::Acquire;
 use engine::jiff::SignedDuration;
@@ -75,11 +76,15 @@ async fn counter_that_a_leader_far_behind_wrote_lasts_after_a_restamp() {
         let (day, windows) =
             (SignedDuration::from_hours(24), Windows::at(env.wall(), &Zone::parse("zone", "UTC").unwrap()).unwrap());
         memory.elect(-31 * day);
+        // These fill the first page.
+        for seat in 0..1_000 {
+            node.budgets().post_charge_seat(&seat.to_string(), 1, &windows).await.unwrap();
+        }
         node.budgets().post_charge("ada", 7, &windows).await.unwrap();
-        assert_eq!(node.budgets().restamp(env.wall() - 31 * day).await, Ok(false));
+        assert_eq!(node.budgets().restamp(env.wall() - 31 * day, &mut Cursor::default()).await, Ok(false));
         memory.elect(SignedDuration::ZERO);
         if restamps {
-            assert_eq!(node.budgets().restamp(env.wall() - 31 * day).await, Ok(true));
+            assert_eq!(node.budgets().restamp(env.wall() - 31 * day, &mut Cursor::default()).await, Ok(true));
         }
         memory.set_clock(2 * day);
         assert_eq!(other.budgets().used_org(&windows).await.unwrap()[Period::Month].spent, spent);

@@ -19,7 +19,7 @@ pub async fn exactly_the_reservations_that_fit_are_held<S: Store>(t: Fixture<S>)
     let caps = Caps { org: Ceilings::parse([("day", 1099)]).unwrap(), ..Caps::default() };
     let sums = async || {
         let meters = processes[0].meters(&windows, now).await.unwrap();
-        meters.iter().fold((0, 0), |sum, (_, meter)| (sum.0 + meter.usage.day.spent, sum.1 + meter.reserved))
+        meters.iter().fold((0, 0), |sum, (_, meter)| (sum.0 + meter.day.spent, sum.1 + meter.day.reserved))
     };
     for (fit, spent) in [(10, 30), (5, 560)] {
         let reserve = async |at: usize| {

@@ -33,17 +33,12 @@ const TOP: [&str; 18] = [
 const COLLAPSES: [&str; 4] = ["unwrap_or(false)", "unwrap_or(true)", ".is_ok()", ".ok()"];
 
 /// Allowed uses: the file, the line, and why no answer is lost.
-const ALLOWED: [(&str, &str, &str); 6] = [
+const ALLOWED: [(&str, &str, &str); 5] = [
     ("engine/src/lease/group.rs", "Resource::from_key(key).ok()", "a key that names no resource is nobody's lease"),
     ("engine/src/lease/group.rs", "resource_at(key).ok()", "the same"),
     ("engine/src/store/nats.rs", "Key::parse(", "a key that does not decode is nobody's record"),
     ("coordproto/src/listing.rs", "Key::parse(", "the same"),
     ("engine/src/slots/cooldowns.rs", "CooldownRecord::decode(", "a row that cannot be read benches nobody, by rule"),
-    (
-        "engine/src/slots/budgets.rs",
-        "heard.await.ok()",
-        "a task that ended unheard is unknown and in flight to its caller",
-    ),
 ];
 
 /// Cargo allows one version of each compatible series, so an exact pin keeps a user with another one from adding a library.

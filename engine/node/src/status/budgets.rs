@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use coordproto::record::budget::Scope;
-use coordproto::reserve::Meter;
 use coordproto::tally::{Ceilings, Usage};
 use coordproto::window::{Period, Windows};
 
@@ -21,7 +20,7 @@ pub(crate) async fn read(sources: Sources<'_>) -> Result<Option<Vec<BudgetView>>
     let now = sources.plane.time(sources.env);
     let windows = Windows::at(now, &company.time_zone)?;
     let used = on!(sources.plane, store => store.budgets().meters(&windows, now).await)?;
-    let mut used: BTreeMap<Scope, Meter> = used.into_iter().collect();
+    let mut used: BTreeMap<Scope, Usage> = used.into_iter().collect();
     let ceilings = company.roles.iter().map(|(handle, role)| (Scope::Seat(handle.as_str().into()), role.budget));
     let mut scopes: BTreeMap<Scope, Ceilings> = ceilings.collect();
     scopes.insert(Scope::Org, company.budget);
@@ -38,13 +37,13 @@ pub(crate) async fn read(sources: Sources<'_>) -> Result<Option<Vec<BudgetView>>
                 Scope::Org => None,
                 Scope::Seat(handle) => Some(handle.into()),
             },
-            windows: window_views(usage.map_or((unspent, 0), |meter| (meter.usage, meter.reserved)), &ceilings),
+            windows: window_views(&usage.unwrap_or(unspent), &ceilings),
         })
     };
     Ok(Some(scopes.into_iter().filter_map(view).collect()))
 }
 
-fn window_views((usage, reserved): (Usage, u64), ceilings: &Ceilings) -> Vec<WindowView> {
+fn window_views(usage: &Usage, ceilings: &Ceilings) -> Vec<WindowView> {
     let view = |period: &Period| {
         let used = &usage[*period];
         WindowView {
@@ -52,7 +51,7 @@ fn window_views((usage, reserved): (Usage, u64), ceilings: &Ceilings) -> Vec<Win
             ends_at: used.window.end,
             ceiling: ceilings.of(*period),
             spent: used.spent,
-            reserved: NonZeroU64::new(reserved),
+            reserved: NonZeroU64::new(used.reserved),
             refused_at: used.refused_at,
         }
     };

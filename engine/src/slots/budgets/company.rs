@@ -26,7 +26,7 @@ use crate::election;
 use crate::env::Instant;
 use crate::store::modify::{Begin, Step, change};
 use crate::store::{Asked, Bucket, Last, Write};
-use crate::tasks::{self, Task};
+use crate::tasks::Task;
 
 /// How long a sender waits for one reply of the process that counts.
 const REPLY_WITHIN: Duration = Duration::from_millis(130);
@@ -173,7 +173,7 @@ impl<B: Bucket> Company<B> {
                 written.map_err(|unknown| unknown.after(after))?
             };
             match reply.reply {
-                Reply::Counted { before, .. } => return Ok(order.judge(before, &reply.refused)),
+                Reply::Counted { before, .. } => return Ok(order.judge(before, &reply)),
                 Reply::Elsewhere(counter) => to = Some(counter).filter(|counter| *counter != self.name),
                 Reply::Busy => {}
                 Reply::Forgotten => {
@@ -261,7 +261,7 @@ impl<B: Bucket> Company<B> {
     /// Writes batches in a task of its own, while there are any. Other processes wait for them, and every write has a deadline.
     fn write_on(self: &Arc<Self>) {
         let company = self.clone();
-        tasks::detach(async move { while company.write_waiting().await {} });
+        self.bucket.env().detach(async move { while company.write_waiting().await {} });
     }
 
     /// Receives the batches of other processes. Returns whether it can.
@@ -277,7 +277,7 @@ impl<B: Bucket> Company<B> {
             }
         };
         let company = Arc::downgrade(self);
-        let server = tasks::spawn(async move {
+        let server = self.bucket.env().spawn(async move {
             while let Some(asked) = messages.next().await {
                 let Some(company) = company.upgrade() else { return };
                 match Order::decode(&asked.payload) {

@@ -27,7 +27,6 @@ use crate::env::Instant;
 use crate::shared_check::SharedCheck;
 use crate::store::modify::{Begin, Step, change};
 use crate::store::{Bucket, Last, Write};
-use crate::tasks;
 
 /// How long a charge waits for its result: longer than the election of a new leader.
 pub(super) const CHARGE_WITHIN: Duration = Duration::from_secs(12);
@@ -123,7 +122,7 @@ impl<B: Bucket> Counter<B> {
         };
         if begins {
             // The task outlives this caller, because other callers join it. The number of attempts limits it.
-            tasks::detach(Work { counter: self.clone(), key: key.clone(), until: None, over: false }.run());
+            self.bucket.env().detach(Work { counter: self.clone(), key: key.clone(), until: None, over: false }.run());
         }
         let unknown = |cause| Err(Unknown::in_flight("charge", key.as_str(), cause));
         // The write of earlier charges may take a deadline of its own. No caller waits for both.
@@ -164,7 +163,7 @@ impl<B: Bucket> Counter<B> {
             // This order gets no name, and at the earliest time the record forgets none.
             let (written, replies) = reserve::count(record.as_ref(), 0, jiff::Timestamp::MIN, &[(&order, false)])?;
             let Reply::Counted { before, .. } = replies[0].reply else { return Err(Cause::Refused) };
-            let answers = order.judge(before, &replies[0].refused);
+            let answers = order.judge(before, &replies[0]);
             Ok(match written {
                 Some(written) => Step::Put(Write::Value(written.encode()), answers),
                 None => Step::Keep(answers),

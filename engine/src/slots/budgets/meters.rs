@@ -1,55 +1,94 @@
-//! Reads what the scopes have spent and reserved.
+//! Reads what the scopes have spent and reserved. Every reading counts expired reservations as spent, as the next write will.
 //!
 //! Uses [`coordproto::reserve`]. Tests: `tests/src/cases/reservations.rs`.
 
-use coordproto::answer::{Cause, Error, Unknown};
+use bytes::Bytes;
+use coordproto::answer::{Error, Unknown};
 use coordproto::key::Filter;
-use coordproto::record::budget::{BudgetRecord, Scope};
-use coordproto::reserve::Meter;
-use coordproto::window::Windows;
+use coordproto::record::budget::Scope;
+use coordproto::reserve;
+use coordproto::tally::Usage;
+use coordproto::window::{Period, Windows};
+use futures_util::future::try_join;
 use jiff::Timestamp;
 
 use super::counter::record;
-use super::{Budgets, Place};
+use super::{Budgets, Counters, Place};
 use crate::store::listing::{LIST_WITHIN, paced};
 use crate::store::{Bucket, Store, operation};
 
 impl<S: Store> Budgets<S> {
-    /// What a seat has spent and reserved, or the company for `None`.
+    /// The current counters of a seat and of the company.
     ///
     /// # Errors
-    /// As [`Budgets::used`].
-    pub async fn meter(&self, seat: Option<&str>, windows: &Windows, now: Timestamp) -> Result<Meter, Error> {
+    /// An invalid handle, before anything is sent; or unknown, also when a record cannot be read.
+    pub async fn used(&self, seat: &str, windows: &Windows) -> Result<Counters, Error> {
         operation::read(&self.counter.bucket, async {
-            let place = seat.map_or_else(|| Ok(self.org()), |seat| self.seat(seat))?;
-            Ok(self.show("used", &place, |record| Meter::of(record, windows, now)).await?)
+            let seat = self.seat(seat)?;
+            let org = self.org();
+            let now = self.time_in(windows);
+            let read = |place| self.read("used", place, windows, now);
+            let (org, seat) = try_join(read(&org), read(&seat)).await?;
+            Ok(Counters { org, seat })
         })
         .await
     }
 
-    /// As [`Budgets::usage`], with the reservations.
+    /// The company's current counters, in one request.
+    ///
+    /// # Errors
+    /// Unknown, also when the record cannot be read.
+    pub async fn used_org(&self, windows: &Windows) -> Result<Usage, Unknown> {
+        operation::read(&self.counter.bucket, self.read("used", &self.org(), windows, self.time_in(windows))).await
+    }
+
+    /// The counters of every scope that has a record, by key.
+    ///
+    /// # Errors
+    /// Unknown, also when one record cannot be read; the error names it.
+    /// Only a cut-off leader gives a shorter list, for up to 20 s.
+    pub async fn usage(&self, windows: &Windows) -> Result<Vec<(Scope, Usage)>, Unknown> {
+        self.meters(windows, self.time_in(windows)).await
+    }
+
+    /// The counters of a seat at the time `now`, or those of the company for `None`.
+    ///
+    /// # Errors
+    /// As [`Budgets::used`].
+    pub async fn meter(&self, seat: Option<&str>, windows: &Windows, now: Timestamp) -> Result<Usage, Error> {
+        operation::read(&self.counter.bucket, async {
+            let place = seat.map_or_else(|| Ok(self.org()), |seat| self.seat(seat))?;
+            Ok(self.read("used", &place, windows, now).await?)
+        })
+        .await
+    }
+
+    /// As [`Budgets::usage`], at the time `now`.
     ///
     /// # Errors
     /// As [`Budgets::usage`].
-    pub async fn meters(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(Scope, Meter)>, Unknown> {
-        operation::list(&self.counter.bucket, self.list(|record| Meter::of(record, windows, now))).await
+    pub async fn meters(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(Scope, Usage)>, Unknown> {
+        operation::list(&self.counter.bucket, self.list(windows, now)).await
     }
 
-    pub(super) async fn show<T>(
+    /// The time by which reservations expire for a reader that names only its windows.
+    pub(super) fn time_in(&self, windows: &Windows) -> Timestamp {
+        let day = windows[Period::Day];
+        self.counter.bucket.env().wall().clamp(day.start, day.end)
+    }
+
+    pub(super) async fn read(
         &self,
         op: &'static str,
         place: &Place,
-        view: impl Fn(Option<&BudgetRecord>) -> Result<T, Cause>,
-    ) -> Result<T, Unknown> {
+        windows: &Windows,
+        now: Timestamp,
+    ) -> Result<Usage, Unknown> {
         let version = self.counter.bucket.get(&place.key).await.map_err(|unknown| place.told(op, unknown))?;
-        let record = record(version.and_then(|version| version.value).as_ref());
-        record.and_then(|record| view(record.as_ref())).map_err(|cause| place.undecodable(op, cause))
+        place.usage(op, version.and_then(|version| version.value).as_ref(), windows, now)
     }
 
-    pub(super) async fn list<T>(
-        &self,
-        view: impl Fn(Option<&BudgetRecord>) -> Result<T, Cause>,
-    ) -> Result<Vec<(Scope, T)>, Unknown> {
+    async fn list(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(Scope, Usage)>, Unknown> {
         const OP: &str = "usage";
         let bucket = &self.counter.bucket;
         // The keys of programs' budgets have more segments.
@@ -61,11 +100,24 @@ impl<S: Store> Budgets<S> {
             tokio::task::coop::consume_budget().await;
             // Ignore keys that name no scope.
             let (Some(scope), Some(value)) = (Scope::of(&key), version.value) else { continue };
-            let place = Place { scope, key };
-            let viewed = record(Some(&value)).and_then(|record| view(record.as_ref()));
-            let viewed = viewed.map_err(|cause| place.undecodable(OP, cause))?;
-            views.push((place.scope, viewed));
+            let place = Place::of_company(scope, key);
+            let usage = place.usage(OP, Some(&value), windows, now)?;
+            views.push((place.scope, usage));
         }
         Ok(views)
+    }
+}
+
+impl Place {
+    /// The counters in the stored `value` of this place.
+    pub(super) fn usage(
+        &self,
+        op: &'static str,
+        value: Option<&Bytes>,
+        windows: &Windows,
+        now: Timestamp,
+    ) -> Result<Usage, Unknown> {
+        let usage = record(value).and_then(|record| reserve::used(record.as_ref(), windows, now));
+        usage.map_err(|cause| self.undecodable(op, cause))
     }
 }

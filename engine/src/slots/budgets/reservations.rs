@@ -1,8 +1,10 @@
 //! Reserves tokens before a call, and settles the real count after it. Each costs the writes of one charge.
 //!
-//! Uses `counter`. `docs/internals/budgets.md` has the protocol. Tests: `tests/src/cases/reservations.rs`.
+//! Uses `counter`. `docs/internals/budgets.md` has the protocol. Tests: `tests/src/cases/reservations.rs`,
+//! `engine/tests/engine/budget/`.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Error, Landing, Unknown};
@@ -13,8 +15,10 @@ use coordproto::window::Windows;
 use jiff::Timestamp;
 
 use super::counter::{Caller, Job};
-use super::{Budgets, Caps, Place, Refused, ended, outliving};
-use crate::store::{Store, operation};
+use super::{Budgets, Caps, Place, ProgramBudget, Refused};
+use crate::election;
+use crate::env::Instant;
+use crate::store::{Bucket, Store, operation};
 
 /// What to reserve.
 #[derive(Clone, Debug)]
@@ -31,9 +35,12 @@ pub struct Terms {
 }
 
 impl Terms {
-    /// Terms with a TTL of five minutes.
+    /// Five minutes.
+    pub const DEFAULT_TTL: Duration = Duration::from_secs(300);
+
+    /// Terms with the default TTL.
     pub fn new(seat: Option<&str>, tokens: u64, caps: Caps) -> Terms {
-        Terms { seat: seat.map(str::to_owned), tokens, caps, ttl: Duration::from_secs(300) }
+        Terms { seat: seat.map(str::to_owned), tokens, caps, ttl: Terms::DEFAULT_TTL }
     }
 
     /// The refusal of tokens that are above a ceiling by themselves. It needs no request.
@@ -78,6 +85,8 @@ pub struct NoRoom {
     pub refused: Refused,
     /// The refused tokens.
     pub tokens: u64,
+    /// `None` for the company's budget.
+    program: Option<Arc<ProgramBudget>>,
 }
 
 /// What takes the room of a reservation.
@@ -99,16 +108,21 @@ impl NoRoom {
             Some(left) if left < refused.refusal.used => Shortage::Spent,
             Some(_) => Shortage::Reserved,
         };
-        NoRoom { shortage, refused, tokens }
+        NoRoom { shortage, refused, tokens, program: None }
     }
 }
 
 impl fmt::Display for NoRoom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let NoRoom { shortage, refused: Refused { scope, refusal }, tokens } = self;
-        let whose = if *scope == Scope::Org { "company" } else { "seat" };
+        let NoRoom { shortage, refused: Refused { scope, refusal }, tokens, program } = self;
+        let whose = match (program, scope) {
+            (None, Scope::Org) => "the company's budget".to_owned(),
+            (None, Scope::Seat(_)) => "the seat's budget".to_owned(),
+            (Some(program), Scope::Org) => format!("the budget {:?}", program.name),
+            (Some(_), Scope::Seat(account)) => format!("the account {account:?}"),
+        };
         let period = refusal.window.label.period();
-        let budget = format!("the {whose}'s budget of {} tokens a {period}", refusal.limit);
+        let budget = format!("{whose} of {} tokens a {period}", refusal.limit);
         match shortage {
             Shortage::Reserved => write!(f, "other calls have reserved the rest of {budget}"),
             Shortage::Spent => write!(f, "{budget} has no room for {tokens} until {:.0}", refusal.window.end),
@@ -136,7 +150,7 @@ impl<S: Store> Budgets<S> {
             let hold = Hold::new(terms.tokens, terms.ttl, now)?;
             let seat = terms.seat.as_deref().map(|seat| self.seat(seat)).transpose()?;
             if let Some(no_room) = terms.never_fits(windows) {
-                return Ok(Err(no_room));
+                return Ok(Err(self.named(no_room)));
             }
             // A seat with a ceiling comes first, so that one without room never takes that of the others.
             let mut places = Vec::from_iter(
@@ -147,11 +161,13 @@ impl<S: Store> Budgets<S> {
             }
             let budgets = self.clone();
             let windows = windows.clone();
-            let refused =
-                outliving(|caller| async move { budgets.take(places, hold, (&windows, now), caller).await }).await;
-            Ok(match refused.unwrap_or_else(|| Err(ended("reserve", &Scope::Org)))? {
-                Some(refused) => Err(NoRoom::new(refused, terms.tokens)),
-                None => Ok(Reservation { seat: terms.seat.clone(), hold }),
+            let taken = self.for_caller(|caller| budgets.take(places, hold, windows, now, caller)).await;
+            Ok(match taken.unwrap_or_else(|cause| Err(self.org().in_doubt("reserve", cause)))? {
+                Ok(taken) => {
+                    taken.keep();
+                    Ok(Reservation { seat: terms.seat.clone(), hold })
+                }
+                Err(refused) => Err(self.named(NoRoom::new(refused, terms.tokens))),
             })
         })
         .no_if(Result::is_err)
@@ -170,52 +186,74 @@ impl<S: Store> Budgets<S> {
         now: Timestamp,
     ) -> Result<(), Error> {
         operation::write(&self.counter.bucket, async {
-            let places = Vec::from_iter(
-                [self.org()].into_iter().chain(reservation.seat.as_deref().map(|seat| self.seat(seat)).transpose()?),
-            );
-            if tokens > reservation.hold.tokens {
-                tracing::warn!(
-                    seat = reservation.seat,
-                    tokens,
-                    reserved = reservation.hold.tokens,
-                    "reservation_exceeded"
-                );
+            let places = self.places(reservation.seat.as_deref())?;
+            let reserved = reservation.hold.tokens;
+            if let Some(payer) = places.last().filter(|_| tokens > reserved) {
+                tracing::warn!(scope = %payer, tokens, reserved, "reservation_exceeded");
             }
             let budgets = self.clone();
             let step = Step::settle(reservation.hold, tokens, windows, now);
-            let settled = outliving(|_| async move { budgets.end(places, step).await }).await;
-            Ok(settled.unwrap_or_else(|| Err(ended("settle", &Scope::Org)))?)
+            let settled = self.for_caller(|_| async move { budgets.end(places, step).await }).await;
+            Ok(settled.unwrap_or_else(|cause| Err(self.org().in_doubt("settle", cause)))?)
         })
         .await
     }
 
+    /// Lets the hold of a reservation last at least `until`. A repeat or a late copy does no harm.
+    ///
+    /// # Errors
+    /// Unknown.
+    pub(crate) async fn renew(
+        &self,
+        (seat, hold): (Option<&str>, Hold),
+        until: Timestamp,
+        windows: &Windows,
+        now: Timestamp,
+    ) -> Result<(), Error> {
+        operation::write(&self.counter.bucket, async {
+            // A renewal that still waits for its write when this call ends is dropped, so that none pile up in an outage.
+            let waits = Arc::new(());
+            for place in self.places(seat)? {
+                let job = Job::Reservation(Step::renew(hold, until, windows, now));
+                let renewed = self.counter.count(&place.key, job, Some(Arc::downgrade(&waits))).await;
+                renewed.map_err(|unknown| place.told("renew reservation", unknown))?;
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// A refusal in the words of this budget.
+    fn named(&self, no_room: NoRoom) -> NoRoom {
+        NoRoom { program: self.program.clone(), ..no_room }
+    }
+
     /// Takes a hold on all places or on none. One in doubt stays: to free a missing hold would free another call's.
     async fn take(
-        &self,
+        self,
         places: Vec<(Place, Ceilings)>,
         hold: Hold,
-        (windows, now): (&Windows, Timestamp),
+        windows: Windows,
+        now: Timestamp,
         caller: Caller,
-    ) -> Result<Option<Refused>, Unknown> {
+    ) -> Result<Result<TakenHold<S>, Refused>, Unknown> {
+        let release = Step::settle(hold, 0, &windows, now);
         let mut held = Vec::new();
-        let mut result = Ok(None);
         for (place, ceilings) in places {
-            let job = Job::Reservation(Step::take(hold, windows, ceilings, now));
-            result =
-                match self.counter.count(&place.key, job, Some(caller.clone())).await.map(|charged| charged.verdict) {
-                    Ok(Verdict::Refused(refusal)) => Ok(Some(Refused { scope: place.scope, refusal })),
-                    Err(unknown) => Err(place.told("reserve", unknown)),
-                    Ok(_) => {
-                        held.push(place);
-                        continue;
-                    }
-                };
-            break;
+            let job = Job::Reservation(Step::take(hold, &windows, ceilings, now));
+            let counted = self.counter.count(&place.key, job, Some(caller.clone())).await;
+            let failed = match counted.map(|charged| charged.verdict) {
+                Ok(Verdict::Refused(refusal)) => Ok(Err(Refused { scope: place.scope, refusal })),
+                Err(unknown) => Err(place.told("reserve", unknown)),
+                Ok(_) => {
+                    held.push(place);
+                    continue;
+                }
+            };
+            self.end(held, release).await?;
+            return failed;
         }
-        if result != Ok(None) || caller.strong_count() == 0 {
-            self.end(held, Step::settle(hold, 0, windows, now)).await?;
-        }
-        result
+        Ok(Ok(TakenHold { budgets: self, places: held, release, until: election::until() }))
     }
 
     /// Settles on each place, also after a failure on another.
@@ -223,10 +261,42 @@ impl<S: Store> Budgets<S> {
         let mut result = Ok(());
         for place in places {
             if let Err(unknown) = self.counter.count(&place.key, Job::Reservation(step.clone()), None).await {
-                tracing::warn!(scope = %place.scope, %unknown, "reservation_not_settled");
+                tracing::warn!(scope = %place, %unknown, "reservation_not_settled");
                 result = Err(place.told("settle", unknown).after(Landing::InFlight));
             }
         }
         result
+    }
+}
+
+/// A hold on its way to the caller. The caller can leave at any moment, also when this already lies in its channel. So it frees
+/// its tokens when it is dropped.
+struct TakenHold<S: Store> {
+    budgets: Budgets<S>,
+    places: Vec<Place>,
+    release: Step,
+    /// Until when the release waits for a leader.
+    until: Option<Instant>,
+}
+
+impl<S: Store> TakenHold<S> {
+    /// Leaves the tokens held. No await may lie between this and the return to the caller.
+    fn keep(mut self) {
+        self.places.clear();
+    }
+}
+
+impl<S: Store> Drop for TakenHold<S> {
+    fn drop(&mut self) {
+        if self.places.is_empty() {
+            return;
+        }
+        let budgets = self.budgets.clone();
+        let places = std::mem::take(&mut self.places);
+        let release = self.release.clone();
+        // No caller is left that could settle the hold.
+        self.budgets.counter.bucket.env().detach(election::wait_until(self.until, async move {
+            let _logged = budgets.end(places, release).await;
+        }));
     }
 }

@@ -3,6 +3,7 @@
 //! Tests: `engine/tests/engine/clocks.rs`.
 
 use coordproto::answer::Error;
+use coordproto::backup::Cursor;
 use coordproto::clock::FAR;
 use coordproto::key::Filter;
 use coordproto::listing::Version;
@@ -11,22 +12,24 @@ use jiff::Timestamp;
 
 use super::Budgets;
 use crate::store::listing::{LIST_WITHIN, paced};
-use crate::store::{Bucket, Expect, Store, Write, operation};
+use crate::store::{Bucket, Expect, Store, Write, bulk, operation};
 
 const WRITES_AT_ONCE: usize = 64;
 
 impl<S: Store> Budgets<S> {
     /// Writes each counter again, unchanged, whose time is within [`FAR`] of `wrong_time`.
     ///
-    /// Returns `false`, and writes nothing, while the leader has that time.
+    /// Returns `false`, and writes nothing, while the leader has that time. With accounts and ids, the bucket can have more
+    /// records than a listing. So it is read in pages, and the next call goes on at `cursor`.
     ///
     /// # Errors
     /// Unknown: call it again.
-    pub async fn restamp(&self, wrong_time: Timestamp) -> Result<bool, Error> {
+    pub async fn restamp(&self, wrong_time: Timestamp, cursor: &mut Cursor) -> Result<bool, Error> {
         let bucket = &self.counter.bucket;
         operation::list(bucket, async {
             let is_wrong = |time: Timestamp| time.duration_since(wrong_time).unsigned_abs() < FAR;
-            let listing = paced::list(bucket, &Filter::every(), bucket.env().now() + LIST_WITHIN).await?;
+            // This listing only tells the leader's time.
+            let listing = paced::list(bucket, &Filter::only(&self.org().key), bucket.env().now() + LIST_WITHIN).await?;
             if is_wrong(listing.clock) {
                 return Ok(false);
             }
@@ -35,8 +38,12 @@ impl<S: Store> Budgets<S> {
                 // After a conflict, a newer charge has the right time.
                 bucket.put(&key, Write::Value(value), Expect::At(version.revision)).await.map(drop)
             };
-            stream::iter(listing.entries).map(Ok).try_for_each_concurrent(WRITES_AT_ONCE, write).await?;
-            Ok(true)
+            loop {
+                let (entries, next) = bulk::page(bucket, cursor.clone()).await?;
+                stream::iter(entries).map(Ok).try_for_each_concurrent(WRITES_AT_ONCE, write).await?;
+                let Some(next) = next else { return Ok(true) };
+                *cursor = next;
+            }
         })
         .await
     }

@@ -4,11 +4,11 @@
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::listing::Version;
-use coordproto::tally::{self, Ceilings};
+use coordproto::tally::Ceilings;
 use coordproto::window::Windows;
 use futures_util::future::try_join;
+use jiff::Timestamp;
 
-use super::counter::record;
 use super::{Budgets, Caps, Place};
 use crate::store::{Bucket, Store, operation};
 
@@ -25,9 +25,10 @@ impl<S: Store> Budgets<S> {
             let counter = &self.counter;
             let org = self.org();
             let seat = self.seat(seat)?;
+            let now = self.time_in(windows);
             let company = counter.company_read.run(|_| false, || counter.bucket.get(&org.key));
-            let own = seat.has_room(counter.current(&seat.key), windows, caps.seat);
-            let (company, own) = try_join(org.has_room(company, windows, caps.org), own).await?;
+            let own = seat.has_room(counter.current(&seat.key), windows, caps.seat, now);
+            let (company, own) = try_join(org.has_room(company, windows, caps.org, now), own).await?;
             Ok(company && own)
         })
         .no_if(|has_room| !has_room)
@@ -42,12 +43,12 @@ impl Place {
         read: impl Future<Output = Result<Option<Version>, Unknown>>,
         windows: &Windows,
         ceilings: Ceilings,
+        now: Timestamp,
     ) -> Result<bool, Unknown> {
         if ceilings == Ceilings::default() {
             return Ok(true);
         }
         let value = read.await.map_err(|unknown| self.told(OP, unknown))?.and_then(|version| version.value);
-        let record = record(value.as_ref()).map_err(|cause| self.undecodable(OP, cause))?;
-        Ok(ceilings.has_room(&tally::used(record.as_ref(), windows)))
+        Ok(ceilings.has_room(&self.usage(OP, value.as_ref(), windows, now)?))
     }
 }

@@ -10,10 +10,11 @@ use coordproto::slot::Retention;
 use coordproto::window::Zone;
 use futures_util::future::{join, join_all};
 
-use super::counter::CHARGE_WITHIN;
+use super::counter::{CHARGE_WITHIN, record};
 use super::*;
 use crate::env::Env;
 use crate::logged::Log;
+use crate::store::Bucket;
 use crate::store::faulty::{Fault, FaultRates, Faulty, Verb};
 use crate::store::memory::Memory;
 
@@ -319,7 +320,7 @@ async fn settlement_above_its_reservation_counts_in_full_and_warns() {
         budgets.settle(held, tokens, &windows(), now).await.unwrap();
     }
     let meter = budgets.meter(None, &windows(), now).await.unwrap();
-    assert_eq!((meter.usage.day.spent, meter.reserved), (201, 0));
+    assert_eq!((meter.day.spent, meter.day.reserved), (201, 0));
     let warned = log.take("reservation_exceeded");
-    assert!(matches!(&warned[..], [line] if line.ends_with(r#"seat="ada" tokens=101 reserved=100"#)), "{warned:?}");
+    assert!(matches!(&warned[..], [line] if line.ends_with("scope=seat:ada tokens=101 reserved=100")), "{warned:?}");
 }

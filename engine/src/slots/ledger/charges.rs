@@ -2,7 +2,8 @@
 //!
 //! Uses [`coordproto::record::charge`]. Tests: `tests/src/cases/charges.rs`.
 
-use coordproto::answer::{Error, Unknown};
+use coordproto::answer::{BadArgument, Error, Unknown};
+use coordproto::key::{Key, KeyPrefix};
 use coordproto::record::charge::{ChargeRecord, Stage, key_of};
 
 use super::Ledger;
@@ -10,15 +11,9 @@ use crate::store::modify::{Begin, Step, change};
 use crate::store::{Bucket, Last, Store, Write, operation};
 
 impl<S: Store> Ledger<S> {
-    /// The record that a reservation with this id has left.
-    pub(crate) async fn reservation(&self, id: &str) -> Result<Option<ChargeRecord>, Error> {
-        operation::read(&self.bucket, async {
-            let value = self.bucket.get(&key_of(id, Some(Stage::Reserve))?).await?.and_then(|version| version.value);
-            let record = value.map(|value| ChargeRecord::decode(&value)).transpose();
-            Ok(record.map_err(|cause| Unknown::settled("read reservation", id, cause))?)
-        })
-        .no_if(Option::is_none)
-        .await
+    /// The ids of the company's charges.
+    pub(crate) fn charge_ids(&self) -> ChargeIds<S::Bucket> {
+        ChargeIds { bucket: self.bucket.clone(), prefix: None }
     }
 
     /// Writes an attempt's record under a charge's id. Returns `None` if it is stored, or else the record that stays.
@@ -28,7 +23,38 @@ impl<S: Store> Ledger<S> {
     /// # Errors
     /// An empty or too long id, before anything is sent. Unknown, also for a record that does not decode.
     pub async fn note_charge(&self, id: &str, record: &ChargeRecord) -> Result<Option<ChargeRecord>, Error> {
-        self.note_charge_over(id, record, &mut None).await
+        self.charge_ids().note_charge_over(id, record, &mut None).await
+    }
+}
+
+/// Where the ids of one budget lie: the company's in the ledger, and a program's below its prefix, beside its counters.
+#[derive(Clone)]
+pub(crate) struct ChargeIds<B> {
+    bucket: B,
+    prefix: Option<KeyPrefix>,
+}
+
+impl<B: Bucket> ChargeIds<B> {
+    pub(crate) fn below(bucket: B, prefix: KeyPrefix) -> ChargeIds<B> {
+        ChargeIds { bucket, prefix: Some(prefix) }
+    }
+
+    fn key(&self, id: &str, stage: Option<Stage>) -> Result<Key, BadArgument> {
+        let key = key_of(id, stage)?;
+        Ok(self.prefix.as_ref().map(|prefix| prefix.key(&key)).unwrap_or(key))
+    }
+
+    /// The record that a reservation with this id has left.
+    pub(crate) async fn reservation(&self, id: &str) -> Result<Option<ChargeRecord>, Error> {
+        operation::read(&self.bucket, async {
+            let key = self.key(id, Some(Stage::Reserve))?;
+            let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("read reservation", id))?;
+            let value = found.and_then(|version| version.value);
+            let record = value.map(|value| ChargeRecord::decode(&value)).transpose();
+            Ok(record.map_err(|cause| Unknown::settled("read reservation", id, cause))?)
+        })
+        .no_if(Option::is_none)
+        .await
     }
 
     /// As [`Ledger::note_charge`]. `own` keeps the attempt's last write, so that its next one needs no read.
@@ -39,7 +65,7 @@ impl<S: Store> Ledger<S> {
         own: &mut Option<Last>,
     ) -> Result<Option<ChargeRecord>, Error> {
         operation::write(&self.bucket, async {
-            let key = key_of(id, record.stage)?;
+            let key = self.key(id, record.stage)?;
             let value = record.encode();
             let noted = change(&self.bucket, &key, Begin::Found(own.take()), None, |found| {
                 let found = found.and_then(|version| version.value.as_deref());

@@ -135,7 +135,7 @@ mod tests {
     fn usage(spent: u64) -> Usage {
         let zone = Zone::parse("timezone", "UTC").unwrap();
         let windows = Windows::at("2026-09-23T12:00:00Z".parse().unwrap(), &zone).unwrap();
-        ByPeriod::from_fn(|period| Used { window: windows[period], spent, refused_at: None })
+        ByPeriod::from_fn(|period| Used { window: windows[period], spent, reserved: 0, refused_at: None })
     }
 
     fn answered(org: u64, own: u64, admitted: bool) -> Result<Charge, ChargeError> {

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use coordproto::backup::Cursor;
 use coordproto::clock::{FAR, MARGIN, Span};
 use coordproto::fault::Kind;
 use engine::broker::{BrokerError, Joining, NodeBroker, NodeSettings};
@@ -33,6 +34,8 @@ pub(super) struct Watch {
     external_at: Option<Instant>,
     /// The time of a member that is far behind, until the budgets have no record of that time.
     behind: Option<Timestamp>,
+    /// How far earlier rounds have restamped the budgets.
+    restamped: Cursor,
 }
 
 impl Watch {
@@ -48,7 +51,11 @@ impl Watch {
         let offsets = plane.offsets(env);
         for (member, ahead) in offsets.wrong() {
             if member.is_some() && ahead.is_negative() && ahead.unsigned_abs() > FAR {
-                self.behind = Some(offsets.fleet_time() + ahead);
+                let wrong_time = offsets.fleet_time() + ahead;
+                if self.behind.is_none_or(|earlier| earlier.duration_since(wrong_time).unsigned_abs() >= FAR) {
+                    self.restamped = Cursor::default();
+                }
+                self.behind = Some(wrong_time);
             }
             let whose = member.map_or_else(|| "this node".to_owned(), |member| format!("the member {member}"));
             round.found(Kind::ClockOffset, member.unwrap_or(&options.node), Duration::ZERO, describe(&whose, ahead));
@@ -70,7 +77,7 @@ impl Watch {
     /// On a member, restamps the budgets that a leader far behind has written. Call it after that leader has stepped down.
     pub(super) async fn save_budgets(&mut self, env: &Env, plane: &Plane) {
         let Some(behind) = self.behind else { return };
-        let restamp = async { on!(plane, store => store.budgets().restamp(behind).await) };
+        let restamp = async { on!(plane, store => store.budgets().restamp(behind, &mut self.restamped).await) };
         // After any other answer, the next round tries again.
         if let Ok(Ok(true)) = env.within(env.now() + RESTAMP_WITHIN, restamp).await {
             self.behind = None;

@@ -76,9 +76,9 @@ async fn spend(parts: &Parts) -> Reading {
     let Some(applied) = parts.runtime.current() else { return Ok(Vec::new()) };
     let now = parts.plane.time(&parts.env);
     let windows = Windows::at(now, &applied.company.time_zone)?;
-    let meter = on!(&parts.plane, store => store.budgets().meter(None, &windows, now).await)?;
-    let spent = Period::ALL.map(|period| (&BUDGET_SPENT, Some(period.name()), meter.usage[period].spent as f64));
-    Ok(spent.into_iter().chain([(&BUDGET_RESERVED, None, meter.reserved as f64)]).collect())
+    let usage = on!(&parts.plane, store => store.budgets().meter(None, &windows, now).await)?;
+    let spent = Period::ALL.map(|period| (&BUDGET_SPENT, Some(period.name()), usage[period].spent as f64));
+    Ok(spent.into_iter().chain([(&BUDGET_RESERVED, None, usage.day.reserved as f64)]).collect())
 }
 
 pub(super) async fn backup(parts: &Parts, readings: &Readings) {

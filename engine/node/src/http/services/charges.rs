@@ -5,20 +5,18 @@
 #[cfg(test)]
 mod tests;
 
-use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Landing, Unknown};
 use coordproto::clock::TOLERATED;
-use coordproto::record::budget::Scope;
 use coordproto::record::charge::{ChargeRecord, Progress, Receipt, Spent};
 use coordproto::reserve::{self, Hold};
 use coordproto::tally::Ceilings;
 use coordproto::window::{Period, Windows};
 use engine::coordination::once::IdError;
 use engine::env::Env;
-use engine::slots::budgets::{self, Caps, Gate, NoRoom, Terms};
+use engine::slots::budgets::{self, Caps, NoRoom, Terms};
 use futures_util::future::{OptionFuture, join};
 use jiff::Timestamp;
 
@@ -115,12 +113,7 @@ impl Charges {
         let (org, of_seat) = join(meter(None), OptionFuture::from(seat.map(|_| meter(seat)))).await;
         let org = org?;
         let of_seat = of_seat.transpose()?;
-        let mut spent =
-            Spent::new((&org.usage, &applied.company.budget), of_seat.as_ref().map(|it| &it.usage).zip(own.as_ref()));
-        for (windows, meter) in [(&mut spent.company, org)].into_iter().chain(spent.seat.as_mut().zip(of_seat)) {
-            windows.iter_mut().for_each(|window| window.reserved = NonZeroU64::new(meter.reserved));
-        }
-        Ok(spent)
+        Ok(Spent::new((&org, &applied.company.budget), of_seat.as_ref().zip(own.as_ref())))
     }
 
     /// Counts tokens on the company, and on a seat. With an id it goes on to its end when the caller drops the future.
@@ -187,24 +180,10 @@ impl Charges {
     }
 
     async fn count(&self, applied: &Applied, seat: Option<&str>, tokens: u64) -> Charged {
-        let org = applied.company.budget;
         let (windows, now) = self.windows(applied)?;
-        let (gate, spent) = if let Some(seat) = seat {
-            let caps = Caps { org, seat: ceilings(applied, seat)? };
-            let budgets::Charge { gate, counters } =
-                on!(&self.plane, store => store.budgets().charge(seat, tokens, &windows, &caps, now).await)?;
-            (gate, Spent::new((&counters.org, &org), Some((&counters.seat, &caps.seat))))
-        } else {
-            let (gate, usage) =
-                on!(&self.plane, store => store.budgets().charge_org(tokens, &windows, org, now).await)?;
-            (gate, Spent::new((&usage, &org), None))
-        };
-        let Gate::Refused(refused) = gate else { return Ok(Receipt::new(spent, None)) };
-        let seat = match refused.scope {
-            Scope::Org => None,
-            Scope::Seat(handle) => Some(handle.into()),
-        };
-        Ok(Receipt::new(spent, Some((seat, refused.refusal.window.label.period()))))
+        let own = seat.map(|seat| ceilings(applied, seat)).transpose()?.unwrap_or_default();
+        let caps = Caps { org: applied.company.budget, seat: own };
+        Ok(on!(&self.plane, store => store.budgets().charge_for_receipt(seat, tokens, &windows, &caps, now).await)?)
     }
 }
 

@@ -14,8 +14,8 @@ pub(super) async fn settled(fleet: &Fleet, node: &Node) -> u64 {
     let now = fleet.env.wall();
     let windows = Windows::at(now, &company_of(&node.runtime).company.time_zone).unwrap();
     let meter = async || on!(&node.plane, store => store.budgets().meter(None, &windows, now).await).unwrap();
-    fleet.within(SOON).every_ms(10).until("nothing is reserved", async || meter().await.reserved == 0).await;
-    meter().await.usage.month.spent
+    fleet.within(SOON).every_ms(10).until("nothing is reserved", async || meter().await.day.reserved == 0).await;
+    meter().await.month.spent
 }
 
 #[tokio::test]

@@ -38,7 +38,7 @@ pub(super) async fn read(format: &str, total: u64, presence: u64) -> (Sample, Co
         sample.check(
             "budgets",
             &[&format!("seat=3A{seat}")],
-            (spent(&meter.usage), meter.reserved),
+            (spent(meter), meter.day.reserved),
             ([tokens; 3], reserved),
         );
     }

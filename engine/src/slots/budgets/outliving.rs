@@ -1,0 +1,55 @@
+//! Runs the writes of a call in a task of their own, so that a caller that drops its future cannot leave them half done.
+//!
+//! Uses [`Env`]. Tests: `engine/src/slots/budgets/tests.rs`, `engine/tests/engine/budget/cancelled.rs`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use coordproto::answer::Cause;
+use tokio::sync::oneshot;
+
+use super::Budgets;
+use super::counter::{CHARGE_WITHIN, Caller};
+use crate::election;
+use crate::env::Env;
+use crate::store::{Bucket, Store};
+
+/// How long a process goes on with a charge that has no result: as long as the ledger keeps its id by default.
+pub const SETTLE_WITHIN: Duration = coordproto::slot::days(7);
+
+/// Runs `work` to its end, even if the caller drops the future. A result that no caller takes is dropped.
+///
+/// # Errors
+/// The process shuts down.
+pub(crate) async fn outliving<T: Send + 'static>(
+    env: &Env,
+    work: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Cause> {
+    let work = election::wait_until(election::until(), work);
+    let (reply, replied) = oneshot::channel();
+    // The tokens are spent, so the writes must finish without the caller.
+    env.detach(async move { drop(reply.send(work.await)) });
+    replied.await.map_err(|_| Cause::Disconnected)
+}
+
+impl<S: Store> Budgets<S> {
+    /// As [`outliving`]. `work` can check whether the caller still waits.
+    ///
+    /// A program cannot complete a call that reached only one record. So the writes of its budget go on through an outage, and
+    /// only the caller's wait ends.
+    pub(super) async fn for_caller<T, F>(&self, work: impl FnOnce(Caller) -> F) -> Result<T, Cause>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send + 'static,
+    {
+        let waits = Arc::new(());
+        let work = work(Arc::downgrade(&waits));
+        let env = self.counter.bucket.env();
+        if self.program.is_none() {
+            return outliving(env, work).await;
+        }
+        let work = election::wait_until(Some(env.now() + SETTLE_WITHIN), work);
+        let waited = env.within(election::deadline(env.now() + CHARGE_WITHIN), outliving(env, work)).await;
+        waited.unwrap_or(Err(Cause::Timeout))
+    }
+}

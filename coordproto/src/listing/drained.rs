@@ -3,7 +3,7 @@
 //! A bucket keeps one revision per key, so a cursor walks the member's store in the order of sequences. The leader then reports
 //! its last sequence and its number of records, and [`FullScan::whole`] compares them.
 //!
-//! Not detected: a member that is behind and has also lost as many keys as it has too many.
+//! Not detected: a member that lacks as many keys as it has too many.
 //!
 //! Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: `listing/tests/drains.rs`.
 

@@ -20,6 +20,7 @@ mod metrics;
 mod names;
 mod processes;
 mod renewals;
+mod replicas;
 mod runtime;
 mod shards;
 mod slow_leader;

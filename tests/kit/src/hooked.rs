@@ -32,6 +32,11 @@ pub trait Hooks: Send + Sync + 'static {
         scan
     }
 
+    /// Also for `page_after`.
+    fn tail(&self, tail: Tail) -> Tail {
+        tail
+    }
+
     fn term(&self, _bucket: &str, state: TermState) -> TermState {
         state
     }
@@ -164,12 +169,12 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
 
     async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
         let _call = self.hooks.call();
-        self.below.tail(filter, after, most, by).await
+        Ok(self.hooks.tail(self.below.tail(filter, after, most, by).await?))
     }
 
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
         let _call = self.hooks.call();
-        self.below.page_after(after, most, by).await
+        Ok(self.hooks.tail(self.below.page_after(after, most, by).await?))
     }
 
     fn may_be_lost(&self, revision: u64) -> bool {

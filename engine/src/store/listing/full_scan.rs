@@ -2,10 +2,10 @@
 //!
 //! For a class that fills a large bucket, the index costs more than the values. A scan alone proves nothing, because its replica
 //! may be stale. So the scan counts only if its last sequence and its number of records match the leader's. Records that are
-//! written during the scan are read as a [mirror](super::mirror) reads them.
+//! written during the scan are read as a [mirror](super::mirror) reads them. By a quorum, the mirror's proof always follows.
 //!
-//! Uses [`Bucket::drain`]. Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: in this file, and
-//! `tests/src/cases/drains.rs`.
+//! Uses [`Bucket::drain`]. Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: in this file,
+//! `tests/src/cases/drains.rs` and `engine/tests/engine/replicas.rs`.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -186,8 +186,14 @@ async fn scan_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listi
     };
     let stream = scan.after;
     let lacks_later_writes = scan.last < required_seq.max(stream.last_seq);
-    if lacks_later_writes && scan.others == 0 {
-        // A temporary mirror reads those writes, and proves the result.
+    // A replica that catches up can lack a key that a new leader has rewritten, and the state can be the deposed leader's. The
+    // counts then match if the replica still has an expired record. Only a barrier after the scan rules that out.
+    let needs_later_barrier = barrier.is_some() && bucket.replicas() > 1;
+    if needs_later_barrier && scan.others > 0 {
+        return Err(unknown(Cause::Garbage("a record of another writer's format".into())));
+    }
+    if (lacks_later_writes || needs_later_barrier) && scan.others == 0 {
+        // A temporary mirror reads the later writes, and proves the result.
         let mut mirror = Mirror::default();
         mirror.require(required_seq);
         mirror.take(&scan.entries);

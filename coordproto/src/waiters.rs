@@ -20,6 +20,8 @@ pub enum Notice {
         /// The highest fencing token that the node knows to be granted.
         granted: u64,
     },
+    /// The first waiter's node is silent, and others may have died with it. Each node with a waiter repeats its place.
+    RollCall,
     /// A client has asked to release the tenure with this fencing token.
     Releasing(u64),
     /// That release is stored. The first waiter replaces its version without a read.

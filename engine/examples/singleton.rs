@@ -14,15 +14,8 @@ async fn main() -> Result<(), engine::Error> {
 /// Waits until no other worker runs, works, and makes room for the next.
 async fn run_once(url: &str, name: &str) -> Result<(), engine::Error> {
     let coordination = engine::connect(url).node(name).await?;
-    let lease = loop {
-        match coordination.wait_for("lock:singleton", Duration::from_secs(10)).await {
-            Ok(lease) => break lease,
-            // Unknown is no refusal. A standby outlives an election or an outage, and asks again.
-            Err(error) if error.is_retriable() => eprintln!("{name} waits: {error}"),
-            Err(error) => return Err(error),
-        }
-        engine::env::Env::system().sleep(Duration::from_secs(1)).await;
-    };
+    // A standby keeps waiting through an election or an outage of the brokers.
+    let lease = coordination.wait_for("lock:singleton", Duration::from_secs(10)).await?;
     println!("{name} runs under token {}", lease.token());
     if let Err(unknown) = lease.release().await {
         eprintln!("{name} is done, and its lease ends within 10 s: {unknown}");

@@ -10,10 +10,12 @@ use coordproto::record::lease::TenureValue;
 use serde_json::Value;
 
 use super::keeper::Lease;
+use super::waiters::Outage;
 use super::{Acquire, Coordination, Error, JoinShards, Observer, OpenBudget, Request, Watch};
+use crate::election;
 use crate::lease::{LeaseView, check_has_deadline};
 use crate::priority::Priority;
-use crate::store::{ReadConsistency, Store};
+use crate::store::Store;
 
 /// The longest pause between two requests for a seat or a presence that another node holds.
 const SEAT_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -34,23 +36,33 @@ impl<S: Store> Coordination<S> {
     /// Waits until the lease is free, and takes it: a fair lock. To stop waiting, drop the future, for example in a timeout.
     ///
     /// Waiters get it in the order of their arrival, across tasks, processes and HTTP clients. A task that calls again within
-    /// five seconds of an error or a timeout keeps its place, unless it was first and left no time for a claim. Waiters for a
-    /// seat or a node have no order.
+    /// five seconds of a timeout keeps its place, unless it was first and left no time for a claim. Waiters for a seat or a node
+    /// have no order.
+    ///
+    /// The wait outlasts an outage of the brokers, and logs `lease_wait_interrupted` once. Waiters of processes that reach the
+    /// brokers go ahead meanwhile.
     ///
     /// ```
     #[doc = include_str!("../../examples/lock.rs")]
     /// ```
     ///
     /// # Errors
-    /// As [`Coordination::acquire`]. After an unknown, call it again.
+    /// An invalid name or TTL, or an error that is not [retriable](Error::is_retriable).
     pub async fn wait_for(&self, name: &str, ttl: Duration) -> Result<Lease<S>, Error> {
         let resource = Resource::parse(name)?;
         if !ends_by_age(resource.class()) {
             return Ok(Box::pin(self.wait_in_line(&LeaseRequest::new(resource, self.owner(), ttl))).await?);
         }
+        let terms = self.terms_of(Request { ttl, ..Request::new(name) })?;
+        let mut outage = Outage::default();
         loop {
-            if let Acquire::Held(lease) = self.acquire(name, ttl).await? {
-                return Ok(lease);
+            match Box::pin(self.claim_and_keep(None, &terms)).await {
+                Ok(Acquire::Held(lease)) => return Ok(lease),
+                Ok(Acquire::Refused(_)) => outage.end(),
+                Err(error) => {
+                    outage.pause(&self.0.env, name, error).await?;
+                    continue;
+                }
             }
             let wait = SEAT_POLL_INTERVAL / 2 + self.0.env.jitter(SEAT_POLL_INTERVAL / 2);
             self.0.env.sleep(wait).await;

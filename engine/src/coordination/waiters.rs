@@ -10,7 +10,9 @@
 //! Uses `queue`. Protocol: "Waiting in line" in `docs/internals/leases.md`.
 //! Tests: `engine/tests/engine/waiters.rs`, `engine/node/src/http/services/leases/tests`.
 
+mod kept_places;
 mod line;
+mod outage;
 mod queue;
 mod queued;
 
@@ -22,6 +24,7 @@ use coordproto::lease::LeaseRequest;
 use coordproto::waiters::Notice;
 
 use self::line::Cue;
+pub(super) use self::outage::Outage;
 use self::queue::Waiter;
 pub(super) use self::queue::{Listening, Peers, Queues};
 pub use self::queued::Queued;
@@ -116,7 +119,7 @@ impl<S: Store> ClaimAnswer<S> {
 }
 
 impl<S: Store> Coordination<S> {
-    /// Waits in line for a lease that has its own deadline.
+    /// Waits in line for a lease that has its own deadline. Only a final error ends the wait.
     pub(super) async fn wait_in_line(&self, terms: &LeaseRequest) -> Result<Lease<S>, Error> {
         // A request in line may make no claim for a long time, so bad terms must be found now.
         self.0.leases.check_terms(terms)?;
@@ -163,6 +166,7 @@ impl<S: Store> WaitingRequest<'_, S> {
     async fn run(&self) -> Result<ClaimAnswer<S>, WaitError> {
         let name = self.terms.resource.name();
         let join = || self.queues().join(name, self.caller.clone(), self.limits);
+        let mut outage = Outage::default();
         // A client that repeats a request may hold the lease already. It must not line up behind the waiters for its
         // own lease.
         let lines_up = self.env().now() < self.until
@@ -171,17 +175,22 @@ impl<S: Store> WaitingRequest<'_, S> {
         let waiter = if lines_up && let Ok(waiter) = join() {
             waiter
         } else {
-            let first = self.claim(None).await?;
-            if first.token().is_some() || self.env().now() >= self.until {
-                return Ok(first);
+            match self.claim(None).await {
+                Ok(first) if first.token().is_some() || self.env().now() >= self.until => return Ok(first),
+                Ok(_) => join()?,
+                Err(error) if self.mode == ClaimMode::Own => {
+                    let waiter = join()?;
+                    Box::pin(self.outlast(error, &waiter, &mut outage)).await?;
+                    waiter
+                }
+                Err(error) => return Err(error.into()),
             }
-            join()?
         };
-        Box::pin(self.advance_in_line(waiter)).await
+        Box::pin(self.advance_in_line(waiter, outage)).await
     }
 
     /// Waits until this request is its node's first, and claims whenever it is the fleet's first.
-    async fn advance_in_line(&self, mut waiter: Waiter<'_>) -> Result<ClaimAnswer<S>, WaitError> {
+    async fn advance_in_line(&self, mut waiter: Waiter<'_>, mut outage: Outage) -> Result<ClaimAnswer<S>, WaitError> {
         let env = self.env();
         let mut owner_checked_at = env.now();
         let mut pause = self.queues().peers().allow(NEW_WAITER_PAUSE, 1);
@@ -195,22 +204,33 @@ impl<S: Store> WaitingRequest<'_, S> {
             let cue = if env.now() < self.until { waiter.cue(self.until.min(env.now() + pause)).await } else { None };
             pause = POLL_INTERVAL / 2 + env.jitter(POLL_INTERVAL / 2);
             let answer = match cue {
-                Some(cue) => waiter.staying(Box::pin(self.claim(Some(FirstInLine { waiter: &waiter, cue })))).await,
-                None if env.now() >= self.until => self.claim(None).await,
+                Some(cue) => {
+                    let claim = Box::pin(self.claim(Some(FirstInLine { waiter: &waiter, cue })));
+                    waiter.staying(claim).await.map(Some)
+                }
+                None if env.now() >= self.until => self.claim(None).await.map(Some),
                 None if env.now() < owner_checked_at + CHECK_OWNER_INTERVAL => continue,
                 None => {
-                    let names_owner = self.leases().delegated().names_owner(self.terms).await?;
+                    let answer = self.claim_if_owner().await;
                     owner_checked_at = env.now();
-                    // Only a client can find its own earlier grant here. For a task, that owner is another task of its
-                    // process.
-                    if !names_owner || self.mode == ClaimMode::Own {
-                        continue;
-                    }
-                    self.claim(None).await
+                    answer
                 }
             };
-            waiter.note_claim();
-            let answer = answer?;
+            if !matches!(answer, Ok(None)) {
+                waiter.note_claim();
+            }
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(error) if self.mode == ClaimMode::Own => {
+                    self.outlast(error, &waiter, &mut outage).await?;
+                    continue;
+                }
+                // A client repeats its request, perhaps through another node.
+                Err(error) => return Err(error.into()),
+            };
+            outage.end();
+            waiter.set_stalled(false);
+            let Some(answer) = answer else { continue };
             if let Some(token) = answer.token() {
                 waiter.granted(token);
             }
@@ -218,6 +238,22 @@ impl<S: Store> WaitingRequest<'_, S> {
                 return Ok(answer);
             }
         }
+    }
+
+    /// Pauses after an unknown answer, and lets other nodes go ahead until the store answers. A final error is returned.
+    async fn outlast(&self, error: Error, waiter: &Waiter<'_>, outage: &mut Outage) -> Result<(), Error> {
+        waiter.set_stalled(true);
+        outage.pause(self.env(), self.terms.resource.name(), error).await
+    }
+
+    /// Reads the lease, and claims it if an earlier attempt of this client has won it.
+    async fn claim_if_owner(&self) -> Result<Option<ClaimAnswer<S>>, Error> {
+        let names_owner = self.leases().delegated().names_owner(self.terms).await?;
+        // For a task, that owner is another task of its process.
+        if !names_owner || self.mode == ClaimMode::Own {
+            return Ok(None);
+        }
+        self.claim(None).await.map(Some)
     }
 
     /// Makes one claim. The fleet's first waiter passes its place and its cue, and a claim outside the line passes

@@ -106,6 +106,8 @@ async fn broker_without_its_data_is_a_final_error_until_a_new_handle_connects() 
     broker.members()[0].start().await.unwrap();
 
     until_bucket_lost(async || program.acquire("lock:other", TTL).await.map(drop)).await;
+    let standby = env.within(env.now() + PATIENCE, Box::pin(program.wait_for("lock:standby", TTL))).await;
+    assert!(standby.unwrap().is_err_and(|error| !error.is_retriable()));
     until_bucket_lost(async || program.holder(LOCK).await.map(drop)).await;
     until_bucket_lost(async || program.list("lock").await.map(drop)).await;
     until_bucket_lost(async || budget.charge(1).await.map(drop)).await;

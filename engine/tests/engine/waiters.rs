@@ -1,13 +1,19 @@
 //! The line of `wait_for`, on a store in memory.
 
 use std::cell::{Cell, RefCell};
+use std::sync::Arc;
 use std::time::Duration;
 
+use coordproto::key::Resource;
+use coordproto::lease::LeaseRequest;
+use coordproto::waiters::Notice;
+use engine::coordination::waiters::WaitLimits;
 use engine::store::Store;
 use engine::store::faulty::Fault;
-use engine::{Acquire, Coordination, Error};
+use engine::{Acquire, Coordination, Error, tasks};
 use futures_util::future::join_all;
 use kit::{Hooked, Hooks};
+use parking_lot::Mutex;
 
 use crate::elections::{SECOND, TTL, hold};
 use crate::processes::Processes;
@@ -154,26 +160,79 @@ async fn wait_for_has_no_limit_of_waiters() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_for_reports_a_bad_argument_and_an_outage_also_behind_others() {
+async fn wait_for_reports_a_bad_argument_also_behind_others() {
     let processes = Processes::new();
     let _held = hold(&processes.open("a").await, LOCK).await;
     let ahead = processes.open("b").await;
-    let link = processes.link();
-    let behind = processes.open_over("c", &link).await;
+    let behind = processes.open("c").await;
     let fail = async {
         processes.env.sleep(SECOND).await;
-        let cut = async {
-            processes.env.sleep(SECOND).await;
-            let invalid = Box::pin(behind.wait_for(LOCK, Duration::ZERO)).await;
-            assert!(matches!(invalid, Err(Error::BadArgument(_))));
-            link.choose(|_| Fault::DropRequest);
-        };
-        tokio::join!(Box::pin(behind.wait_for(LOCK, TTL)), cut).0
+        Box::pin(behind.wait_for(LOCK, Duration::ZERO)).await
     };
+    let waits = join_all([&ahead, &behind].map(|node| Box::pin(node.wait_for(LOCK, TTL))));
     tokio::select! {
-        _ = Box::pin(ahead.wait_for(LOCK, TTL)) => panic!("it is held"),
-        failed = processes.env.within(processes.env.now() + TTL, fail) => assert!(matches!(failed, Ok(Err(Error::Unknown(_))))),
+        _ = waits => panic!("it is held"),
+        failed = fail => assert!(matches!(failed, Err(Error::BadArgument(_)))),
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_outlasts_an_outage_that_begins_before_or_during_it() {
+    for (name, outage_begins) in [LOCK, "seat:ada"].into_iter().flat_map(|name| [(name, 0), (name, 2)]) {
+        let processes = Processes::new();
+        let env = &processes.env;
+        let first = hold(&processes.open("a").await, name).await;
+        let link = processes.link();
+        let standby = processes.open_over("b", &link).await;
+        let outage = async {
+            env.sleep(SECOND * outage_begins).await;
+            link.choose(|_| Fault::DropRequest);
+            env.sleep(TTL * 4).await;
+            first.release().await.unwrap();
+            link.choose(|_| Fault::None);
+            env.now()
+        };
+        let wait = async {
+            env.sleep(SECOND).await;
+            Box::pin(standby.wait_for(name, TTL)).await.unwrap()
+        };
+        let (ended, lease) = tokio::join!(Box::pin(outage), wait);
+        assert!(lease.is_held() && env.now().since(ended) < SECOND * 2, "{name}: {:?}", env.now().since(ended));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn candidates_in_an_outage_let_others_go_ahead_and_then_have_their_places_again() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let first = hold(&processes.open("holder").await, LOCK).await;
+    let broken = processes.link();
+    let nodes = [
+        processes.open_over("a", &broken).await,
+        processes.open_over("b", &broken).await,
+        processes.open("c").await,
+        processes.open("d").await,
+    ];
+    let leaders = RefCell::new(String::new());
+    let campaign = async |place: usize| {
+        env.sleep(SECOND / 10 * place as u32).await;
+        env.set_forward(SECOND / 10);
+        let lease = Box::pin(nodes[place].campaign(LOCK, TTL, "address")).await.unwrap();
+        leaders.borrow_mut().push_str(nodes[place].node());
+        broken.choose(|_| Fault::None);
+        env.sleep(SECOND * 5).await;
+        lease.release().await.unwrap();
+    };
+    let outage = async {
+        env.sleep(SECOND).await;
+        broken.choose(|_| Fault::DropRequest);
+        env.sleep(SECOND * 20).await;
+        first.release().await.unwrap();
+        env.sleep(WORK).await;
+        assert_eq!(*leaders.borrow(), "c");
+    };
+    tokio::join!(join_all((0..4).map(campaign)), Box::pin(outage));
+    assert_eq!(*leaders.borrow(), "cabd");
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,4 +341,156 @@ async fn release_that_is_dropped_still_wakes_the_first_waiter() {
         next.unwrap().release().await.unwrap();
     }
     assert!(idle < SECOND / 2, "it was free for {idle:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn near_process_with_many_other_locks_gets_no_more_turns_than_a_far_one() {
+    let processes = Processes::new();
+    let near = processes.open("near").await;
+    let slow = processes.link();
+    let far = processes.open_over("far", &slow).await;
+    slow.choose(|_| Fault::Delay(SECOND / 100));
+    let mut others = Vec::new();
+    for number in 0..1_100 {
+        others.push(Box::pin(near.wait_for(&format!("lock:other{number}"), TTL)).await.unwrap());
+    }
+    let turns = Turns::default();
+    join_all([&near, &far].map(|node| turns.repeat(&processes, node, node.node(), 40))).await;
+    assert!(turns.of("near").abs_diff(turns.of("far")) <= 1, "{:?}", turns.holders);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_that_works_for_minutes_does_not_overtake_a_waiter() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let node = processes.open("node").await;
+    let slow = processes.link();
+    let far = processes.open_over("far", &slow).await;
+    slow.choose(|_| Fault::Delay(SECOND / 100));
+    let terms = LeaseRequest::new(Resource::parse(LOCK).unwrap(), "client", SECOND * 600);
+    let acquire = async || {
+        Box::pin(node.queued().acquire(&terms, env.now() + SECOND, WaitLimits::new(1, 1), &|| false)).await.unwrap()
+    };
+    let grant = acquire().await.unwrap();
+    let client = async {
+        env.sleep(SECOND * 120).await;
+        Box::pin(node.queued().release(&terms.resource, grant.epoch, |_, _| true)).await.unwrap().unwrap();
+        assert!(acquire().await.is_err(), "the waiter comes first");
+    };
+    let (lease, ()) = tokio::join!(Box::pin(far.wait_for(LOCK, TTL)), client);
+    assert!(lease.unwrap().is_held());
+}
+
+#[tokio::test(start_paused = true)]
+async fn hundreds_of_waiters_that_time_out_together_keep_their_places() {
+    const WAITERS: u32 = 400;
+    let processes = Processes::new();
+    let env = &processes.env;
+    let node = processes.open("a").await;
+    let first = hold(&node, LOCK).await;
+    let timeout = env.now() + SECOND;
+    let served = Arc::new(Mutex::new(Vec::new()));
+    let spawn_waiter = |place: u32| {
+        let env = env.clone();
+        let node = node.clone();
+        let served = served.clone();
+        let wait = tasks::spawn(async move {
+            env.sleep(SECOND / 1000 * place).await;
+            assert!(env.within(timeout, Box::pin(node.wait_for(LOCK, TTL))).await.is_err());
+            // They come back in the opposite order.
+            env.sleep(SECOND / 1000 * (WAITERS - place)).await;
+            let lease = Box::pin(node.wait_for(LOCK, TTL)).await.unwrap();
+            served.lock().push(place);
+            lease.release().await.unwrap();
+        });
+        wait.join()
+    };
+    let release = async {
+        env.sleep(SECOND * 2).await;
+        first.release().await.unwrap();
+    };
+    tokio::join!(join_all((0..WAITERS).map(spawn_waiter)), Box::pin(release));
+    assert!(served.lock().is_sorted(), "{served:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn sixty_dead_waiters_block_a_free_lock_for_a_second_and_the_live_ones_keep_their_order() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let holder = processes.open("holder").await;
+    let first = hold(&holder, LOCK).await;
+    let nodes = join_all(["a", "b", "c"].map(|name| processes.open(name))).await;
+    let mut notices = holder.broadcast().listen_below("waiters").await.unwrap();
+    let turns = Turns::default();
+    let arrive = async |place: usize| {
+        env.sleep(SECOND / 10 * place as u32).await;
+        env.set_forward(SECOND / 10);
+        let lease = Box::pin(nodes[place].wait_for(LOCK, TTL)).await.unwrap();
+        Box::pin(turns.work(&processes, nodes[place].node(), lease)).await;
+    };
+    let die = async {
+        let (line, _) = notices.next_named().await.unwrap();
+        env.sleep(SECOND).await;
+        for since in 0..60 {
+            let last_notice = Notice::Waiting { node: format!("dead{since}"), since: Some(since), granted: 0 };
+            let payload = serde_json::to_vec(&last_notice).unwrap();
+            holder.broadcast().send(&format!("waiters.{line}"), payload.into()).await.unwrap();
+        }
+        env.sleep(SECOND / 100).await;
+        first.release().await.unwrap();
+        env.sleep(SECOND / 2).await;
+        assert!(turns.holders.borrow().is_empty(), "the dead ones are ahead");
+        env.sleep(SECOND * 6 / 10).await;
+        assert_eq!(turns.holders.borrow().concat(), "a");
+    };
+    tokio::join!(join_all((0..3).map(arrive)), Box::pin(die));
+    assert_eq!(turns.holders.borrow().concat(), "abc");
+}
+
+#[tokio::test(start_paused = true)]
+async fn campaign_that_is_dropped_at_any_moment_leaves_the_lease_to_the_next() {
+    for (is_contended, millis) in (0..40).flat_map(|millis| [(false, millis), (true, millis)]) {
+        let processes = Processes::new();
+        let env = &processes.env;
+        let holder = processes.open("a").await;
+        let slow = processes.link();
+        let impatient = processes.open_over("b", &slow).await;
+        let patient = processes.open("c").await;
+        slow.choose(|_| Fault::Delay(SECOND / 200));
+        let first = if is_contended { Some(Box::pin(holder.wait_for(LOCK, TTL)).await.unwrap()) } else { None };
+        let begins = env.now() + if is_contended { SECOND } else { Duration::ZERO };
+        let release = async {
+            env.sleep_until(begins).await;
+            if let Some(first) = first {
+                first.release().await.unwrap();
+            }
+        };
+        let give_up = async {
+            let by = begins + SECOND / 1000 * millis;
+            drop(env.within(by, Box::pin(impatient.campaign(LOCK, TTL, "b"))).await);
+        };
+        tokio::join!(Box::pin(release), give_up);
+        let next = env.within(env.now() + SECOND, Box::pin(patient.wait_for(LOCK, TTL))).await;
+        let next = next.unwrap_or_else(|_| panic!("blocked after {millis} ms, contended: {is_contended}")).unwrap();
+        env.sleep(TTL).await;
+        assert!(next.is_held());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_of_blocked_programs_lose_their_places_although_their_connections_work() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let first = hold(&processes.open("holder").await, LOCK).await;
+    let nodes = join_all(["a", "b", "c"].map(|name| processes.open(name))).await;
+    let mut blocked = Vec::new();
+    for node in &nodes {
+        let mut wait = Box::pin(node.wait_for(LOCK, TTL));
+        assert!(env.within(env.now() + SECOND / 10, &mut wait).await.is_err());
+        env.set_forward(SECOND / 10);
+        blocked.push(wait);
+    }
+    let running = blocked.pop().unwrap();
+    first.release().await.unwrap();
+    assert!(env.within(env.now() + SECOND * 2, running).await.unwrap().unwrap().is_held());
 }

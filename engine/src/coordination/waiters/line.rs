@@ -2,7 +2,7 @@
 //!
 //! Uses [`coordproto::waiters`]. Tests: those of the parent module.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,14 +10,9 @@ use coordproto::lease::KnownVersion;
 use coordproto::waiters::Notice;
 use tokio::sync::{Notify, oneshot};
 
+use super::kept_places::KeptPlaces;
 use crate::env::Instant;
 use crate::lease::{Grant, Handover};
-
-/// For how long after a request its repeat gets the same place.
-const PLACE_KEPT_FOR: Duration = Duration::from_secs(5);
-
-/// The most places of one lease that are kept for a repeat.
-const KEPT_PLACES_MAX: usize = 256;
 
 /// A time of arrival, and a node.
 type Place = (i64, String);
@@ -27,12 +22,16 @@ pub(super) struct Line {
     node: String,
     /// When the waiters of this node arrived, and what wakes each.
     pub(super) own: BTreeMap<i64, Arc<Notify>>,
-    /// The requests that ended without the lease: their owner, their arrival and their end.
-    left: VecDeque<(Arc<str>, i64, Instant)>,
+    kept_places: KeptPlaces,
+    /// Whether this node's first waiter gets no answer from the store. The other nodes then go ahead of it.
+    pub(super) is_stalled: bool,
     /// The first waiter of each other node. It includes at least the one just ahead of this node.
     others: BTreeSet<Place>,
     /// Since when the first of `others` is silent, if it is the first of the fleet.
     silent_since: Option<Instant>,
+    roll_call: Option<RollCall>,
+    /// Whether this node's first waiter has yet to answer a roll call. One in a blocked program must not keep its place.
+    pub(super) owes_answer: bool,
     pub(super) granted: u64,
     /// When a request of this node last used the queue.
     pub(super) used: Option<Instant>,
@@ -50,6 +49,13 @@ pub(super) struct Line {
     offer: Option<(u64, oneshot::Sender<Handover>)>,
 }
 
+/// Finds all dead nodes of a line at once.
+struct RollCall {
+    /// When the nodes that have not answered lose their places.
+    ends: Instant,
+    unanswered: BTreeSet<Place>,
+}
+
 /// Why the first waiter acts.
 pub(super) enum Cue {
     /// Its pause is over.
@@ -63,10 +69,14 @@ impl Line {
         Line { node, ..Line::default() }
     }
 
+    /// Whether no request of this node waits, no task holds the lease, and neither has for the time `linger`.
     pub(super) fn is_unused(&self, now: Instant, linger: Duration) -> bool {
-        let may_release = self.own_holders > 0 || self.held_until.is_some_and(|until| now < until);
-        let is_held = !linger.is_zero() && may_release;
-        self.own.is_empty() && !is_held && self.used.is_none_or(|used| now >= used + linger)
+        self.own.is_empty() && self.own_holders == 0 && self.used.is_none_or(|used| now >= used + linger)
+    }
+
+    /// Whether a client may still release the lease through this node.
+    pub(super) fn is_held_by_client(&self, now: Instant) -> bool {
+        self.held_until.is_some_and(|until| now < until)
     }
 
     /// Notes a write of the holder through this node, after which it may work for `time`.
@@ -99,7 +109,8 @@ impl Line {
     }
 
     pub(super) fn place(&self) -> Notice {
-        Notice::Waiting { node: self.node.clone(), since: self.first_own(), granted: self.granted }
+        let since = self.first_own().filter(|_| !self.is_stalled);
+        Notice::Waiting { node: self.node.clone(), since, granted: self.granted }
     }
 
     fn is_ahead(&self, (since, node): &Place) -> bool {
@@ -128,14 +139,14 @@ impl Line {
     }
 
     /// Adds a request that arrives at the fleet's time `clock`, and returns its place.
-    pub(super) fn join(&mut self, owner: &str, wake: Arc<Notify>, (clock, now): (i64, Instant)) -> i64 {
-        self.left.retain(|(.., ended)| now < *ended + PLACE_KEPT_FOR);
-        let earlier = self.left.iter().position(|(other, ..)| **other == *owner).and_then(|at| self.left.remove(at));
+    pub(super) fn join(&mut self, owner: &Arc<str>, wake: Arc<Notify>, (clock, now): (i64, Instant)) -> i64 {
+        let earlier = self.kept_places.take(owner, now);
         // A slow clock must not put a request ahead of a known one.
-        let known = self.own.keys().next_back().into_iter().chain(self.left.iter().map(|(_, since, _)| since));
-        let last = known.chain(self.others.last().map(|(since, _)| since)).max();
+        let last_own = self.own.keys().next_back().copied();
+        let last_other = self.others.last().map(|(since, _)| *since);
+        let last = last_own.max(last_other).max(self.kept_places.last());
         let new = last.map_or(clock, |last| clock.max(last.saturating_add(1)));
-        let since = earlier.map_or(new, |(_, since, _)| since);
+        let since = earlier.unwrap_or(new);
         self.own.insert(since, wake);
         since
     }
@@ -143,9 +154,8 @@ impl Line {
     /// Removes a request. With an owner, it keeps the place for a repeat.
     pub(super) fn leave(&mut self, since: i64, owner: Option<Arc<str>>, now: Instant) {
         self.own.remove(&since);
-        self.left.extend(owner.map(|owner| (owner, since, now)));
-        if self.left.len() > KEPT_PLACES_MAX {
-            self.left.pop_front();
+        if let Some(owner) = owner {
+            self.kept_places.keep(owner, since, now);
         }
         self.used = Some(now);
     }
@@ -174,7 +184,9 @@ impl Line {
     }
 
     /// Returns whether to answer with this node's place. One node answers, however many wait.
-    pub(super) fn hear(&mut self, notice: Notice) -> bool {
+    ///
+    /// A roll call that begins now lasts until `roll_call_ends`.
+    pub(super) fn hear(&mut self, notice: Notice, roll_call_ends: Instant) -> bool {
         match notice {
             Notice::Waiting { node, since, granted } if node != self.node => {
                 let is_first = |line: &Line| line.others.first().is_some_and(|(_, first)| *first == node);
@@ -183,10 +195,18 @@ impl Line {
                 self.others.retain(|(_, other)| *other != node);
                 self.others.extend(since.map(|since| (since, node.clone())));
                 self.granted = self.granted.max(granted);
+                if let Some(roll_call) = &mut self.roll_call {
+                    roll_call.unanswered.retain(|(_, other)| *other != node);
+                }
                 if was_first || is_first(self) {
                     self.silent_since = None;
                 }
                 return self.next_behind().is_some_and(|next| Some(next) != behind.as_ref());
+            }
+            // The sender also begins only here. A node that is cut off does not hear itself, and so keeps the line.
+            Notice::RollCall if self.roll_call.is_none() => {
+                self.roll_call = Some(RollCall { ends: roll_call_ends, unanswered: self.others.clone() });
+                self.owes_answer = !self.own.is_empty() && !self.is_stalled;
             }
             // The releasing client may ask again at once, so its node must know that others wait.
             Notice::Releasing(token) => {
@@ -213,12 +233,26 @@ impl Line {
         false
     }
 
-    /// Removes a first node that is silent. Returns when to check again, if another node is still ahead.
-    pub(super) fn skip_silent(&mut self, now: Instant, silence: Duration) -> Option<Instant> {
-        if self.silent_since.take_if(|since| now >= *since + silence).is_some() {
+    /// Removes a first node that is silent, and the nodes that have missed a roll call. Returns whether to begin one.
+    pub(super) fn skip_silent(&mut self, now: Instant, silence: Duration) -> bool {
+        if let Some(RollCall { unanswered, .. }) = self.roll_call.take_if(|roll_call| now >= roll_call.ends) {
+            if self.others.first().is_some_and(|first| unanswered.contains(first)) {
+                self.silent_since = None;
+            }
+            self.others.retain(|place| !unanswered.contains(place));
+        }
+        let is_silent = self.silent_since.take_if(|since| now >= *since + silence).is_some();
+        if is_silent {
             self.others.pop_first();
         }
         self.silent_since = self.first_ahead().map(|_| self.silent_since.unwrap_or(now));
-        self.silent_since.map(|since| since + silence)
+        is_silent && self.first_ahead().is_some() && self.roll_call.is_none()
+    }
+
+    /// When to call [`Line::skip_silent`] again.
+    pub(super) fn next_check(&self, silence: Duration) -> Option<Instant> {
+        let silence_ends = self.silent_since.map(|since| since + silence);
+        let roll_call_ends = self.roll_call.as_ref().map(|roll_call| roll_call.ends);
+        silence_ends.into_iter().chain(roll_call_ends).min()
     }
 }

@@ -29,20 +29,23 @@ use crate::tasks::Task;
 /// The first node loses its place after this silence. It repeats the place after each refused claim.
 const SILENCE: Duration = Duration::from_millis(750);
 
+/// How long the nodes have to answer a roll call. A later answer gets its place back.
+const ROLL_CALL_TIMEOUT: Duration = Duration::from_millis(250);
+
 /// For how long a slow claim keeps its node's place. A node that cannot reach the store must not block the others.
 const SLOW_CLAIM_MAX: Duration = Duration::from_secs(3);
 
 /// How long an unused queue still listens. A client that loops then finds the waiters of other nodes.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The longest time that it listens for a holder's release, from each grant or renewal.
-const HELD_MAX: Duration = Duration::from_secs(60);
+/// The same in a process with many queues. It is long enough to hear the first waiter, which repeats its place.
+const SHORT_LINGER: Duration = Duration::from_secs(1);
+
+/// Above this number of queues, those without a known waiter close early.
+const MANY_QUEUES: usize = 1024;
 
 /// How long a release waits for the first waiter's write. Then it makes its own.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
-
-/// At this number of queues, a queue listens only while a request waits in it.
-const LINGERING_MAX: usize = 1024;
 
 type ByName = Mutex<BTreeMap<String, (Arc<Queue>, Task<()>)>>;
 
@@ -135,7 +138,7 @@ impl Queues {
     /// Whether a request is known to wait on any node. The node listens for such requests from now on.
     pub(super) fn has_waiters(&self, name: &str) -> bool {
         let mut by_name = self.by_name.lock();
-        if by_name.len() < LINGERING_MAX && !by_name.contains_key(name) {
+        if !by_name.contains_key(name) {
             by_name.insert(name.to_owned(), self.open(name));
         }
         by_name.get(name).is_some_and(|(queue, _)| {
@@ -200,7 +203,7 @@ impl Queues {
     pub(super) fn note_grant(&self, name: &str, grant: &Grant) {
         if let Some((queue, _)) = self.by_name.lock().get(name) {
             let mut line = queue.line.lock();
-            line.held_for(grant.epoch, grant.lasts.min(HELD_MAX), self.peers.env.now());
+            line.held_for(grant.epoch, grant.lasts, self.peers.env.now());
             line.note_grant(grant);
         }
     }
@@ -272,8 +275,14 @@ impl Queue {
         let mut listener = peers.listen(&subject).await;
         let mut is_announced = false;
         loop {
-            let check = self.line.lock().skip_silent(env.now(), peers.allow(SILENCE, 7));
+            let silence = peers.allow(SILENCE, 7);
+            let needs_roll_call = self.line.lock().skip_silent(env.now(), silence);
             self.line.lock().wake_first();
+            if needs_roll_call {
+                peers.send(&subject, &Notice::RollCall).await;
+            }
+            let Some(close_check) = self.close_if_unused(&peers, &by_name, &name, is_announced) else { return };
+            let check = self.line.lock().next_check(silence).unwrap_or(close_check);
             tokio::select! {
                 biased;
                 () = self.announce.notified() => {
@@ -282,20 +291,38 @@ impl Queue {
                     peers.send(&subject, &notice).await;
                 }
                 Some(message) = listener.next() => {
-                    if serde_json::from_slice(&message.payload).is_ok_and(|notice| self.line.lock().hear(notice)) {
+                    let roll_call_ends = env.now() + peers.allow(ROLL_CALL_TIMEOUT, 2);
+                    let notice = serde_json::from_slice(&message.payload);
+                    if notice.is_ok_and(|notice| self.line.lock().hear(notice, roll_call_ends)) {
                         self.announce.notify_one();
                     }
                 }
-                () = env.sleep_until(check.unwrap_or_else(|| env.now() + LINGER)) => {}
-            }
-            let Some(by_name) = by_name.upgrade() else { return };
-            let mut by_name = by_name.lock();
-            let linger = if by_name.len() > LINGERING_MAX { Duration::ZERO } else { LINGER };
-            if !is_announced && self.line.lock().is_unused(env.now(), linger) {
-                by_name.remove(&name);
-                return;
+                () = env.sleep_until(check) => {}
             }
         }
+    }
+
+    /// Closes the queue if it is unused. Otherwise returns when to check again.
+    fn close_if_unused(
+        &self,
+        peers: &Peers,
+        by_name: &Weak<ByName>,
+        name: &str,
+        is_announced: bool,
+    ) -> Option<Instant> {
+        let now = peers.env.now();
+        let by_name = by_name.upgrade()?;
+        let mut by_name = by_name.lock();
+        let line = self.line.lock();
+        // Only a lease with waiters needs fairness, so the number of other leases never closes its queue.
+        let closes_early = by_name.len() > MANY_QUEUES && !line.has_waiters() && line.own_holders == 0;
+        let linger = if closes_early { peers.allow(SHORT_LINGER, 7) } else { LINGER };
+        let awaits_release = line.is_held_by_client(now) && !closes_early;
+        if is_announced || awaits_release || !line.is_unused(now, linger) {
+            return Some(now + linger);
+        }
+        by_name.remove(name);
+        None
     }
 }
 
@@ -308,12 +335,16 @@ impl Waiter<'_> {
     }
 
     /// Waits for a step of a release, for the first place, or until `again`. `None` if another request is ahead then.
+    /// Meanwhile it answers roll calls.
     pub(super) async fn cue(&mut self, again: Instant) -> Option<Cue> {
         let env = &self.queues.peers.env;
         loop {
             let is_due = env.now() >= again;
             {
                 let mut line = self.queue.line.lock();
+                if std::mem::take(&mut line.owes_answer) {
+                    self.queue.announce.notify_one();
+                }
                 let was_first = std::mem::replace(&mut self.was_first, line.is_first(self.since));
                 if self.was_first
                     && let Some(cue) = line.take_cue().or_else(|| (is_due || !was_first).then_some(Cue::Due))
@@ -331,14 +362,23 @@ impl Waiter<'_> {
     /// Repeats this node's place during a claim, so that a busy node does not look dead.
     pub(super) async fn staying<T>(&self, mut claim: impl Future<Output = T> + Unpin) -> T {
         let env = &self.queues.peers.env;
-        let until = env.now() + SLOW_CLAIM_MAX;
+        let until = env.now() + self.queues.peers.allow(SLOW_CLAIM_MAX, 7);
         while env.now() < until {
             match env.within(env.now() + SILENCE / 3, &mut claim).await {
                 Ok(answer) => return answer,
                 Err(_) => self.queue.announce.notify_one(),
             }
         }
+        self.set_stalled(true);
         claim.await
+    }
+
+    /// Lets the other nodes go ahead while this node's first waiter gets no answer from the store, or takes its place back.
+    pub(super) fn set_stalled(&self, is_stalled: bool) {
+        let mut line = self.queue.line.lock();
+        if line.first_own() == Some(self.since) && std::mem::replace(&mut line.is_stalled, is_stalled) != is_stalled {
+            self.queue.announce.notify_one();
+        }
     }
 
     /// Keeps this node's place after a refused claim.
@@ -361,6 +401,7 @@ impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut line = self.queue.line.lock();
         if line.first_own() == Some(self.since) {
+            line.is_stalled = false;
             self.queue.announce.notify_one();
         }
         // A caller whose timeout is shorter than a claim would stay first, and keep a free lease from all others.

@@ -132,20 +132,21 @@ impl<S: Store> Coordination<S> {
         OpenBudget::new(self.clone(), name, zone)
     }
 
-    /// The current holder of a lease.
+    /// The current holder of a lease. On a cluster, a quorum confirms the answer, which costs a write.
     ///
     /// # Errors
     /// An invalid name, or unknown.
     pub async fn holder(&self, name: &str) -> Result<Option<LeaseView>, Error> {
-        Ok(self.0.leases.get(&self.0.leases.resource(name)?).await?)
+        let resource = self.0.leases.resource(name)?;
+        Ok(election::by_quorum(self.0.leases.get(&resource)).await?)
     }
 
-    /// The live leases of a class, for example `lock`, as the stream's leader knows them.
+    /// The live leases of a class, for example `lock`. On a cluster, a quorum confirms the list, which costs a write.
     ///
     /// # Errors
-    /// An invalid class, or unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
+    /// An invalid class, or unknown. The list is never short.
     pub async fn list(&self, class: &str) -> Result<Vec<LeaseView>, Error> {
-        Ok(self.0.leases.list(&Class::parse(class)?, &ReadConsistency::Leader).await?)
+        Ok(self.0.leases.list_by_quorum(&Class::parse(class)?).await?)
     }
 
     /// Watches the leases of a class. See [`Watch::changed`] and [`Watch::updated`].

@@ -1,13 +1,16 @@
 //! Watches the leases of a class.
 //!
+//! A quorum confirms each result, which costs a write. At rest, most listings ask only the leader, and are never returned.
+//!
 //! Uses [`Follower`]. Tests: `tests/src/cases/coordination.rs`, `engine/tests/engine/watch.rs`.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use coordproto::answer::Unknown;
+use coordproto::answer::{Cause, Unknown};
 use coordproto::key::{Class, Resource};
 use serde_json::Value;
+use tokio::sync::oneshot;
 
 use super::Coordination;
 use crate::env::Instant;
@@ -15,9 +18,13 @@ use crate::lease::{Follower, Interest, LeaseView};
 use crate::slots::buckets::Buckets;
 use crate::store::nats::Nats;
 use crate::store::{ReadConsistency, Store};
+use crate::tasks::Task;
 
 /// The longest time between two listings. The caller learns of an outage from them, and of a bound seat's end.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest time between two listings by a quorum. A leader that is cut off can hide a change for that long.
+const QUORUM_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The shortest time between two listings, and the same for each lease of a large class.
 const LIST_PAUSE: Duration = Duration::from_millis(50);
@@ -40,6 +47,22 @@ pub struct Watch<S: Store = Buckets<Nats>> {
     next: (Instant, Instant),
     follower: AssertUnwindSafe<Option<Follower>>,
     follows_from: Instant,
+    /// From this instant on, the next listing asks a quorum.
+    quorum_due: Instant,
+    running: AssertUnwindSafe<Option<RunningListing>>,
+}
+
+/// A listing in a task of its own. Otherwise a caller that often drops its future would never see one end.
+struct RunningListing {
+    result: oneshot::Receiver<FinishedListing>,
+    _task: Task<()>,
+}
+
+struct FinishedListing {
+    began: Instant,
+    ended: Instant,
+    is_by_quorum: bool,
+    leases: Result<Vec<LeaseView>, Unknown>,
 }
 
 impl<S: Store> Watch<S> {
@@ -54,10 +77,13 @@ impl<S: Store> Watch<S> {
             next: (now, now),
             follower: AssertUnwindSafe(None),
             follows_from: now,
+            quorum_due: now,
+            running: AssertUnwindSafe(None),
         }
     }
 
-    /// Waits until the holders change, and returns all of them. The first call returns at once.
+    /// Waits until the holders change, and returns all of them. The first call returns at once. Each result is
+    /// complete, as that of [`Coordination::list`] is. Dropping the future loses nothing.
     ///
     /// # Errors
     /// Unknown. The next call lists again.
@@ -80,11 +106,18 @@ impl<S: Store> Watch<S> {
 
     async fn next_listing(&mut self, interest: Interest) -> Result<Vec<LeaseView>, Unknown> {
         loop {
-            self.until_due().await;
-            let began = self.coordination.0.env.now();
+            let FinishedListing { began, ended, is_by_quorum, leases } = self.list_when_due().await?;
+            let now = self.coordination.0.env.now();
+            if now.since(ended) > QUORUM_INTERVAL {
+                // The call that began it was dropped long ago.
+                continue;
+            }
             let latest = began + CONFIRM_INTERVAL;
             self.next = (latest, latest);
-            let listed = self.coordination.0.leases.list(&self.class, &ReadConsistency::Leader).await?;
+            let listed = leases?;
+            if is_by_quorum {
+                self.quorum_due = began + QUORUM_INTERVAL;
+            }
             let pause = LIST_PAUSE_PER_LEASE.mul_f64(listed.len() as f64).clamp(LIST_PAUSE, CONFIRM_INTERVAL);
             self.follower.take_if(|_| pause == CONFIRM_INTERVAL);
             let due = self.follower.as_ref().map(|follower| follower.next_read((began, &listed), CONFIRM_INTERVAL));
@@ -92,12 +125,57 @@ impl<S: Store> Watch<S> {
             let holders: Vec<(Resource, u64)> = listed.iter().map(|view| (view.resource.clone(), view.epoch)).collect();
             let statuses = listed.iter().map(|view| &view.meta);
             let has_new_status = interest == Interest::Statuses && !statuses.clone().eq(&self.statuses);
-            if has_new_status || self.seen.as_ref() != Some(&holders) {
-                self.seen = Some(holders);
-                self.statuses = statuses.cloned().collect();
-                return Ok(listed);
+            if !has_new_status && self.seen.as_ref() == Some(&holders) {
+                continue;
             }
+            if !is_by_quorum {
+                self.quorum_due = now;
+                self.next = (now, now);
+                continue;
+            }
+            if self.follower.is_none() {
+                // Nothing announces the next change, so a class that keeps changing would be listed twice each time.
+                self.quorum_due = now;
+            }
+            self.seen = Some(holders);
+            self.statuses = statuses.cloned().collect();
+            return Ok(listed);
         }
+    }
+
+    /// The result of the listing that is under way, or else of the next one.
+    async fn list_when_due(&mut self) -> Result<FinishedListing, Unknown> {
+        let running = match &mut *self.running {
+            Some(running) => running,
+            None => {
+                self.until_due().await;
+                let running = self.start_listing();
+                self.running.insert(running)
+            }
+        };
+        let finished = (&mut running.result).await;
+        *self.running = None;
+        finished.map_err(|_| Unknown::settled("watch", self.class.as_str(), Cause::Disconnected))
+    }
+
+    fn start_listing(&self) -> RunningListing {
+        let env = self.coordination.0.env.clone();
+        let leases = self.coordination.0.leases.clone();
+        let class = self.class.clone();
+        let began = env.now();
+        let (_, latest) = self.next;
+        let follower_saw_change = began < latest;
+        let is_by_quorum = follower_saw_change || began >= self.quorum_due;
+        let (finished, result) = oneshot::channel();
+        let task = self.coordination.0.env.spawn(async move {
+            let leases = if is_by_quorum {
+                leases.list_by_quorum(&class).await
+            } else {
+                leases.list(&class, &ReadConsistency::Leader).await
+            };
+            let _watch_dropped = finished.send(FinishedListing { began, ended: env.now(), is_by_quorum, leases });
+        });
+        RunningListing { result, _task: task }
     }
 
     async fn until_due(&mut self) {

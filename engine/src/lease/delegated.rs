@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
-use coordproto::key::{Class, Filter, Resource};
+use coordproto::key::{Filter, Resource};
 use coordproto::lease::{Expiry, KnownVersion, LeaseRequest, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::record::lease::LeaseRecord;
@@ -15,10 +15,10 @@ use coordproto::record::lease::LeaseRecord;
 use super::expected::Expected;
 use super::held::{SendTime, lasts};
 use super::operation::Family;
-use super::{Claim, Lease, LeaseView, Leases, LeasesInner, ROUNDS, Refusal, contended};
+use super::{Claim, Lease, Leases, LeasesInner, ROUNDS, Refusal, contended};
 use crate::env::Instant;
 use crate::priority::Priority;
-use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
+use crate::store::{Bucket, Expect, Put, Store, Write};
 
 /// The leases of holders outside this process. Seats and presence cannot be held in this way.
 pub struct Delegated<'a, S: Store>(pub(super) &'a Leases<S>);
@@ -146,17 +146,6 @@ impl<S: Store> Delegated<'_, S> {
     pub async fn bar(&self, resource: &Resource, epoch: u64) -> Result<Result<Duration, Occupant>, Error> {
         let barred = Box::pin(self.0.inner.act(Act::Bar, resource, epoch, |_, _| true)).await;
         Ok(barred.map_err(|error| error.during("bar", resource.name()))?.map(|grant| grant.lasts))
-    }
-
-    /// The live leases of a class, certified by a quorum. It writes a barrier.
-    ///
-    /// # Errors
-    /// Unknown. The list is never short.
-    pub async fn list(&self, class: &Class) -> Result<Vec<LeaseView>, Unknown> {
-        let bucket = self.0.inner.bucket_of(class.as_str());
-        let barrier = bucket.barrier(bucket.deadline()).await;
-        let barrier = barrier.map_err(|unknown| unknown.during("list", class.as_str()))?;
-        Box::pin(self.0.list(class, &ReadConsistency::Quorum(barrier))).await
     }
 }
 

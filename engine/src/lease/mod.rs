@@ -241,13 +241,24 @@ impl<S: Store> Leases<S> {
     /// the same bucket.
     ///
     /// # Errors
-    /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
+    /// Unknown. Without a quorum, a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn list(&self, class: &Class, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
-        self.counted(Family::List, async {
-            let views = self.inner.list_live(class, consistency).await?;
-            Ok(views.into_iter().filter_map(|listed| listed.found.view(listed.resource, listed.expiry)).collect())
-        })
-        .await
+        self.counted(Family::List, self.inner.list_views(class, consistency)).await
+    }
+
+    /// As [`Leases::list`], after a new barrier. A bucket with one replica has no other leader, and needs none.
+    pub(crate) async fn list_by_quorum(&self, class: &Class) -> Result<Vec<LeaseView>, Unknown> {
+        let listing = Box::pin(async {
+            let bucket = self.inner.bucket_of(class.as_str());
+            let consistency = if bucket.replicas() > 1 {
+                let barrier = bucket.barrier(bucket.deadline()).await;
+                ReadConsistency::Quorum(barrier.map_err(|unknown| unknown.during("list", class.as_str()))?)
+            } else {
+                ReadConsistency::Leader
+            };
+            self.inner.list_views(class, &consistency).await
+        });
+        self.counted(Family::List, listing).await
     }
 
     /// The names of a class that have a record, in one request: all live leases, and leases that ended
@@ -337,6 +348,11 @@ impl<B: Bucket> LeasesInner<B> {
     /// Whether the record of an ended presence stays in its bucket.
     fn presences_outlast_their_ttl(&self) -> bool {
         self.group.is_some() || self.seat_ttl().is_some()
+    }
+
+    async fn list_views(&self, class: &Class, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
+        let live = self.list_live(class, consistency).await?;
+        Ok(live.into_iter().filter_map(|listed| listed.found.view(listed.resource, listed.expiry)).collect())
     }
 
     /// The live records of a class in key order. A bound seat counts only while its presence does.

@@ -162,14 +162,10 @@ impl<B: Bucket> LeasesInner<B> {
         let asked = SendTime::now(&self.env);
         let listing = self.bucket_of(class.as_str()).list(&self.filter(class.filter()), consistency, by).await;
         let listing = listing.map_err(|unknown: Unknown| unknown.during("list", class.as_str()))?;
-        // A listing by a quorum begins at its barrier, before `asked`. Its clock is therefore no reading of this
-        // moment.
-        if *consistency == ReadConsistency::Leader {
-            self.clock.read(listing.clock, asked);
-            if self.ends_by_age(class.as_str()) {
-                let written = listing.entries.iter().map(|(_, version)| version.written).max();
-                self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
-            }
+        self.clock.read(listing.clock, asked);
+        if self.ends_by_age(class.as_str()) {
+            let written = listing.entries.iter().map(|(_, version)| version.written).max();
+            self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
         }
         self.evaluate_records(class, listing.entries, listing.clock).await
     }

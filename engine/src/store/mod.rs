@@ -139,7 +139,7 @@ pub struct Last {
 pub struct Listing {
     /// The live keys, sorted and without duplicates.
     pub entries: Vec<(Key, Version)>,
-    /// The broker's clock at an instant inside the listing.
+    /// The broker's clock at an instant during the call, also after an old barrier.
     pub clock: Timestamp,
     /// The stream's last sequence at an instant inside the listing. Every live key of that state is included.
     pub last_seq: u64,

@@ -1,15 +1,28 @@
-//! When the library's watch returns, on a store in memory.
+//! What the library's `list`, `holder` and `watch` return, and when, on a store in memory.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use engine::coordination::Options;
 use engine::env::Env;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::memory::Memory;
-use engine::{Acquire, Coordination};
-use futures_util::future::join;
+use engine::{Acquire, Coordination, Error};
+use futures_util::future::{join, join_all};
 
-use crate::elections::{SECOND, TTL};
+use crate::elections::{SECOND, TTL, hold};
+use crate::processes::Processes;
+
+/// A leader that is cut off from the others stores nothing, and repeats what it knew at the first request.
+fn cut_off_leader(call: &Call<'_>) -> Fault {
+    match call.verb {
+        Verb::Put => Fault::DropRequest,
+        Verb::Read => Fault::Before,
+        Verb::KeyScan => Fault::Silent(0),
+        _ => Fault::Stale,
+    }
+}
 
 #[tokio::test(start_paused = true)]
 async fn watch_returns_each_change_at_once_and_within_a_second_if_its_consumer_fails() {
@@ -39,4 +52,119 @@ async fn watch_returns_each_change_at_once_and_within_a_second_if_its_consumer_f
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn readers_of_a_cut_off_leader_get_unknown_instead_of_a_missing_lease() {
+    for class in ["lock", "seat"] {
+        let processes = Processes::new();
+        let link = processes.link();
+        let reader = processes.open_over("reader", &link).await;
+        let name = format!("{class}:a");
+        assert_eq!(reader.list(class).await.unwrap(), []);
+        link.choose(cut_off_leader);
+        let lease = hold(&processes.open("holder").await, &name).await;
+
+        assert!(matches!(reader.list(class).await, Err(Error::Unknown(_))));
+        assert!(matches!(reader.holder(&name).await, Err(Error::Unknown(_))));
+        let mut watch = reader.watch(class).unwrap();
+        watch.changed().await.unwrap_err();
+
+        link.choose(|_| Fault::None);
+        assert_eq!(reader.list(class).await.unwrap()[0].epoch, lease.token());
+        assert_eq!(reader.holder(&name).await.unwrap().unwrap().epoch, lease.token());
+        assert_eq!(watch.changed().await.unwrap()[0].epoch, lease.token());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_at_rest_reports_a_cut_off_leader_and_never_its_list() {
+    // The leader either knows the reported lease, or is from before it.
+    for is_from_before in [false, true] {
+        let processes = Processes::new();
+        let env = &processes.env;
+        let link = processes.link();
+        let reader = processes.open_over("reader", &link).await;
+        if is_from_before {
+            reader.list("lock").await.unwrap();
+        }
+        let _lease = hold(&processes.open("holder").await, "lock:a").await;
+        let mut watch = reader.watch("lock").unwrap();
+        assert_eq!(watch.changed().await.unwrap().len(), 1);
+        assert!(env.within(env.now() + SECOND * 2, watch.changed()).await.is_err());
+
+        link.choose(
+            move |call| if is_from_before || call.verb == Verb::Put { cut_off_leader(call) } else { Fault::None },
+        );
+        env.within(env.now() + SECOND * 12, watch.changed()).await.unwrap().unwrap_err();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_at_rest_write_once_in_five_seconds_and_do_not_wake_each_other() {
+    const WATCHES: u32 = 10;
+    let processes = Processes::new();
+    let env = &processes.env;
+    let link = processes.link();
+    let reader = processes.open_over("reader", &link).await;
+    let mut watches = Vec::from_iter((0..WATCHES).map(|_| reader.watch("lock").unwrap()));
+    for watch in &mut watches {
+        watch.changed().await.unwrap();
+    }
+    let mut rest = async |time| {
+        let changes = join_all(watches.iter_mut().map(|watch| Box::pin(watch.changed())));
+        assert!(env.within(env.now() + time, changes).await.is_err());
+    };
+    rest(SECOND * 5 / 2).await;
+    let writes = Arc::new(AtomicU32::new(0));
+    let listings = Arc::new(AtomicU32::new(0));
+    link.choose({
+        let writes = writes.clone();
+        let listings = listings.clone();
+        move |call| {
+            writes.fetch_add(u32::from(call.verb == Verb::Put), Ordering::Relaxed);
+            listings.fetch_add(u32::from(call.verb == Verb::Index), Ordering::Relaxed);
+            Fault::None
+        }
+    });
+    rest(SECOND * 60).await;
+    assert_eq!(writes.load(Ordering::Relaxed), WATCHES * 12);
+    assert_eq!(listings.load(Ordering::Relaxed), WATCHES * 60);
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_whose_future_is_dropped_sooner_than_a_listing_ends_still_reports_each_change() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let slow = processes.link();
+    let reader = processes.open_over("reader", &slow).await;
+    let holder = processes.open("holder").await;
+    slow.choose(|_| Fault::Delay(SECOND / 20));
+    let mut watch = reader.watch("lock").unwrap();
+    let mut leases = Vec::new();
+    for number in 0..3 {
+        let began = env.now();
+        let listed = loop {
+            assert!(env.now().since(began) < SECOND, "no result with {number} leases");
+            if let Ok(listed) = env.within(env.now() + SECOND / 100, watch.changed()).await {
+                break listed.unwrap();
+            }
+        };
+        assert_eq!(listed.len(), number);
+        leases.push(hold(&holder, &format!("lock:{number}")).await);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_does_not_return_the_listing_of_a_call_that_was_dropped_long_ago() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let slow = processes.link();
+    let reader = processes.open_over("reader", &slow).await;
+    slow.choose(|_| Fault::Delay(SECOND / 20));
+    let mut watch = reader.watch("lock").unwrap();
+    assert!(env.within(env.now() + SECOND / 100, watch.changed()).await.is_err());
+    env.sleep(SECOND * 10).await;
+    let _lease = hold(&processes.open("holder").await, "lock:a").await;
+    assert_eq!(watch.changed().await.unwrap().len(), 1);
 }

@@ -42,12 +42,12 @@ pub async fn any_process_continues_a_tenure<S: Store>(t: Fixture<S>) {
     let (first, second) = (node(&t, "n1").await, t.leases_on(&store, t.config()).await);
     let (terms, ann) = (LeaseRequest::new(name.clone(), "ann", LONG), Err(Some("ann".to_owned())));
     let token = told(acquire(&t, &first, &terms).await).expect("it is free");
-    let before = first.delegated().list(&class("lock")).await.unwrap().remove(0);
+    let before = first.delegated().get(&name).await.unwrap().unwrap();
     second.names(&class("node")).await.unwrap();
     store.take();
     assert_eq!(told(second.delegated().renew(&name, token, is_ann).await), Ok(token));
     t.costs(store.take(), Calls { read: 1, put: 1, ..Calls::default() });
-    assert!(first.delegated().list(&class("lock")).await.unwrap()[0].revision > before.revision);
+    assert!(first.delegated().get(&name).await.unwrap().unwrap().revision > before.revision);
 
     assert_eq!(told(second.delegated().renew(&name, token + 1, is_ann).await), ann);
     assert_eq!(told(second.delegated().release(&name, token, |_, _| false).await), ann);

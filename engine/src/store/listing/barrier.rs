@@ -46,6 +46,9 @@ pub(in crate::store) async fn write<B: Bucket>(bucket: &B, by: Instant) -> Resul
                 return Ok(Barrier { bucket: bucket.name().into(), key: Key::barrier(), revision, sent });
             }
             Ok(Some((_, Ok(Put::Conflict(_))))) => unreachable!("it has no condition"),
+            Ok(Some((_, Err(Error::Unknown(failure))))) if failure.cause.is_final() => {
+                return Err(unknown(failure.cause));
+            }
             Ok(Some((_, Err(Error::Unknown(failure))))) => {
                 let wait = Backoff::new(BARRIER_BACKOFF_MIN, BARRIER_RESEND_AFTER).after(failures, env);
                 last_cause = failure.cause;

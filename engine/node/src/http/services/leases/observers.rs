@@ -1,6 +1,6 @@
 //! Reads leases for observers. Those that wait for the same lease or class share one watch, and each of its reads.
 //!
-//! Uses [`engine::lease::Delegated`]. A quorum certifies every reply; see `docs/internals/leases.md`. Tests: `tests/watching.rs`.
+//! Uses [`engine::Coordination`]. A quorum certifies every reply; see `docs/internals/leases.md`. Tests: `tests/watching.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,7 +67,12 @@ impl Target {
     async fn read(&self, plane: &Plane, watch: u64) -> Result<Arc<Snapshot>, Error> {
         let leases = match self {
             Target::Lease(name) => Vec::from_iter(on!(plane, store => store.delegated().get(&name.0).await)?),
-            Target::Class(class) => on!(plane, store => store.delegated().list(class).await)?,
+            Target::Class(class) => {
+                on!(plane, store => store.list(class.as_str()).await).map_err(|error| match error {
+                    engine::Error::Unknown(unknown) => unknown,
+                    error => unreachable!("the class is valid: {error}"),
+                })?
+            }
         };
         let mut digest = Sha256::new();
         for lease in &leases {

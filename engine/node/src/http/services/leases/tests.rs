@@ -45,10 +45,19 @@ impl Fleet {
     }
 
     async fn with(seed: u64, rates: FaultRates) -> Fleet {
+        Fleet::with_replicas(seed, rates, 1).await
+    }
+
+    /// Only a store with several replicas can have a deposed leader.
+    async fn clustered() -> Fleet {
+        Fleet::with_replicas(1, FaultRates::default(), 3).await
+    }
+
+    async fn with_replicas(seed: u64, rates: FaultRates, replicas: u8) -> Fleet {
         let mut fleet = testing::fleet_on_paused_clocks(seed);
         fleet.store = Faulty::seeded(fleet.counts.clone(), fleet.env.clone(), rates);
         let node = async |node: &str| loop {
-            let options = coordination::Options { lease_ttl: TTL, ..testing::options(node) };
+            let options = coordination::Options { lease_ttl: TTL, replicas, ..testing::options(node) };
             let store = kit::AnyStore::new(fleet.store.clone());
             if let Ok(store) = Box::pin(Coordination::open(fleet.env.clone(), &store, options)).await {
                 return Leases::new(fleet.env.clone(), Plane::Test(store));
@@ -271,7 +280,7 @@ async fn stale_read_never_makes_a_lease_lost() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_quorum_a_missing_record_and_a_listing_are_unknown() {
-    let f = Fleet::new().await;
+    let f = Fleet::clustered().await;
     let first = f.acquire(0, ANN).await.unwrap();
     f.store.choose(|call| match call.verb {
         Verb::Read => Fault::Before,

@@ -195,6 +195,8 @@ pub async fn first_listing_of_a_large_class_needs_no_index<S: Store>(t: Fixture<
     let counted = Calls { copy: 1, drain: 1, ..Calls::default() };
     costs(&t, by_a_drain(&t, &ReadConsistency::Leader, &want).await, Calls { standing: 1, ..counted });
     let quorum = ReadConsistency::Quorum(barrier(&early).await);
+    // With several replicas, a mirror's proof follows the scan.
+    let counted = Calls { standing: u64::from(early.replicas() > 1), ..counted };
     costs(&t, by_a_drain(&t, &quorum, &want).await, counted);
     counting.take();
     assert_eq!(revisions(&seats(&early, &quorum).await.unwrap()), want);

@@ -1,7 +1,7 @@
 //! Computes each node's share of the seats, and says why a node may not hold a seat.
 //!
 //! Seats with the same [`Placement`] form a group, and the nodes that may hold it share it evenly. The shares add up to the
-//! group, so every seat has one place. Only a node that joins or leaves changes them. Tests: `placement/tests.rs`.
+//! group, so every seat has one place. Tests: `placement/tests.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,16 +64,40 @@ pub fn obstacle(placement: &Placement, id: &str, node: &Node) -> Option<Obstacle
     node.withdrawn.then_some(Obstacle::Withdrawn)
 }
 
-/// The nodes that may hold a group of `seats` with this placement, each with its share.
-pub fn shares<'a>(placement: &Placement, seats: usize, nodes: &'a BTreeMap<String, Node>) -> BTreeMap<&'a str, usize> {
-    let eligible = nodes.iter().filter(|(id, node)| obstacle(placement, id, node).is_none());
-    let eligible: Vec<&str> = eligible.map(|(id, _)| id.as_str()).collect();
-    eligible.iter().enumerate().map(|(place, id)| (*id, share(seats, eligible.len(), place))).collect()
+/// What a node holds before some seats are shared.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// How many of those seats.
+    pub held: usize,
+    /// How many others, which stay with it.
+    pub other: usize,
 }
 
-/// The first nodes take the remainder.
-fn share(seats: usize, nodes: usize, place: usize) -> usize {
-    seats / nodes + usize::from(place < seats % nodes)
+/// Shares `seats` so that the loads become as even as possible, and as few seats as possible move.
+///
+/// The remainder goes to the nodes that already hold it, and then to the first ones.
+pub fn shares(seats: usize, loads: &[Load]) -> Vec<usize> {
+    let needed_for = |level: usize| loads.iter().map(|load| level.saturating_sub(load.other)).sum::<usize>();
+    let Some(least) = loads.iter().map(|load| load.other).min() else { return Vec::new() };
+    // Finds the highest load to which the seats can raise every node.
+    let mut level = least;
+    let mut too_high = least + seats + 1;
+    while level + 1 < too_high {
+        let middle = level.midpoint(too_high);
+        if needed_for(middle) <= seats {
+            level = middle;
+        } else {
+            too_high = middle;
+        }
+    }
+
+    let mut shares: Vec<usize> = loads.iter().map(|load| level.saturating_sub(load.other)).collect();
+    let mut at_level: Vec<usize> = (0..loads.len()).filter(|node| loads[*node].other <= level).collect();
+    at_level.sort_by_key(|node| loads[*node].held <= shares[*node]);
+    for node in at_level.into_iter().take(seats - needed_for(level)) {
+        shares[node] += 1;
+    }
+    shares
 }
 
 /// The seats that no live node may hold, each with the reason.

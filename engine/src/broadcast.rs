@@ -49,7 +49,14 @@ pub(crate) trait Carrier: Send + Sync {
 
 /// Listeners in memory. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Listeners(Arc<Mutex<Vec<Subscription>>>);
+pub(crate) struct Listeners {
+    subscriptions: Arc<Mutex<Vec<Subscription>>>,
+    /// Which messages through this clone are lost.
+    loses: Option<LosesMessage>,
+}
+
+/// Says whether a message to this subject is lost.
+pub(crate) type LosesMessage = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The subject of a listener in memory, and where its messages go.
 type Subscription = (String, mpsc::Sender<(String, Message)>);
@@ -115,6 +122,14 @@ impl Broadcast {
     #[must_use]
     pub fn below(self, prefix: &str) -> Broadcast {
         Broadcast { prefix: format!("{prefix}.{}", self.domain).into(), ..self }
+    }
+
+    /// Loses some of the messages that it sends in memory.
+    pub(crate) fn losing(mut self, loses: LosesMessage) -> Broadcast {
+        if let Medium::Memory(listeners) = &mut self.medium {
+            listeners.loses = Some(loses);
+        }
+        self
     }
 
     /// Whether the connection is up.
@@ -281,12 +296,15 @@ impl Broadcast {
 impl Listeners {
     fn add(&self, subject: String) -> Source {
         let (sender, receiver) = mpsc::channel(WAITING);
-        self.0.lock().push((subject, sender));
+        self.subscriptions.lock().push((subject, sender));
         Source::Memory(receiver)
     }
 
     pub(crate) fn deliver(&self, subject: &str, message: &Message) {
-        let mut listeners = self.0.lock();
+        if self.loses.as_ref().is_some_and(|loses| loses(subject)) {
+            return;
+        }
+        let mut listeners = self.subscriptions.lock();
         listeners.retain(|(_, listener)| !listener.is_closed());
         let any_name = subject.rsplit_once('.').map(|(above, _)| format!("{above}.*"));
         let hears = |heard: &String| *heard == subject || Some(heard) == any_name.as_ref();

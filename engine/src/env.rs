@@ -26,6 +26,11 @@ impl Instant {
     pub fn since(self, earlier: Instant) -> Duration {
         self.0.saturating_duration_since(earlier.0)
     }
+
+    /// The instant that lies this long before `self`. It is `self` where the clock does not reach back so far.
+    pub(crate) fn earlier_by(self, time: Duration) -> Instant {
+        Instant(self.0.checked_sub(time).unwrap_or(self.0))
+    }
 }
 
 impl Add<Duration> for Instant {

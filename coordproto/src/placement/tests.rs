@@ -1,4 +1,4 @@
-//! Why a seat has no node. The balancer's tests cover the shares.
+//! The shares, and why a seat has no node.
 
 use super::*;
 
@@ -36,4 +36,18 @@ fn obstacle_names_the_rule_that_decided() {
     nodes.remove("n0");
     assert_eq!(why(&any, &nodes), ["broker: it does not have the role `seats`"]);
     assert_eq!(why(&any, &BTreeMap::new()), ["no node is live"]);
+}
+
+#[test]
+fn shares_even_out_the_loads_and_leave_the_remainder_where_it_is() {
+    let shares_of = |seats, loads: &[(usize, usize)]| {
+        shares(seats, &Vec::from_iter(loads.iter().map(|&(held, other)| Load { held, other })))
+    };
+    assert_eq!(shares_of(7, &[(0, 0), (0, 0), (0, 0)]), [3, 2, 2]);
+    assert_eq!(shares_of(7, &[(0, 0), (2, 0), (5, 0)]), [2, 2, 3]);
+    assert_eq!(shares_of(1, &[(0, 0), (1, 0)]), [0, 1]);
+    assert_eq!(shares_of(6, &[(2, 0), (2, 0), (2, 3)]), [3, 3, 0]);
+    assert_eq!(shares_of(3, &[(0, 9), (0, 0), (0, 1)]), [0, 2, 1]);
+    assert_eq!(shares_of(0, &[(0, 1), (0, 0)]), [0, 0]);
+    assert_eq!(shares_of(3, &[]), [0; 0]);
 }

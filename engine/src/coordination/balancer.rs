@@ -1,9 +1,8 @@
 //! Shares named seats evenly among the processes of a fleet. [Shards](super::Shards) and the node's seat host both run
 //! on it.
 //!
-//! If every node listed the seats to find free ones, one change would read nodes × seats records. So each node only
-//! computes its share, and reports its room to one node, the *placer*, which offers it free seats. An offer is advice:
-//! the seat's lease decides who holds it.
+//! Each node reports its state to one of them, the *placer*, which offers free seats and orders recalls. Its orders are
+//! advice: the seat's lease decides who holds it.
 //!
 //! One loop owns the state. It runs every request in the background and reacts to the result, so a slow store never
 //! blocks it. A [`Workload`] says what a held seat does.
@@ -11,14 +10,18 @@
 //! Uses [`coordproto::placement`]. Protocol: `docs/internals/shards.md`. Tests: `engine/tests/engine/shards.rs`,
 //! `engine/node/src/seats/tests.rs`.
 
+mod catalog;
 mod claims;
+mod election;
 mod hints;
+mod listings;
 mod map;
+mod members;
 mod messages;
 mod placer;
+mod plan;
 mod releases;
 mod reports;
-mod share;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -27,46 +30,33 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::company::Placement;
 use coordproto::placement::Node;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
+pub use self::catalog::Catalog;
+use self::catalog::OwnCatalog;
 use self::claims::{Answers, Claims};
+use self::election::Election;
 use self::hints::Hints;
 use self::map::Place;
-use self::messages::{Message, Messages, subject_of};
+use self::messages::{Message, Messages, PLACER_SUBJECT, subject_of};
 pub use self::messages::{SUBJECT, announce_end};
 use self::placer::Placer;
 pub use self::releases::Releases;
 use self::reports::Reports;
-use self::share::Groups;
-use self::sweep::Settling;
+use self::sweep::{Life, SETTLE_TIME};
 use super::keeper::Lease;
 use super::{Coordination, Error};
 use crate::broadcast::Message as Received;
 use crate::env::{Env, Instant};
-use crate::lease::LeaseView;
 use crate::store::Store;
 
 /// How often the balancer checks for silent peers.
 pub const TICK: Duration = Duration::from_secs(1);
 
-/// How many times a balancer announces that it has joined or withdrawn. A node that misses all of them learns it from a
-/// later listing.
-const ANNOUNCEMENT_REPEATS: u32 = 3;
-
-/// The seats to share.
-pub trait Catalog: Send + Sync {
-    /// A number that grows with each change of the catalog.
-    fn version(&self) -> u64;
-
-    /// The nodes that may hold a seat. `None` if the catalog lacks the seat.
-    fn placement(&self, seat: &str) -> Option<&Placement>;
-
-    /// Every seat, in the order of the names.
-    fn seats(&self) -> Box<dyn Iterator<Item = (&str, &Placement)> + Send + '_>;
-}
+/// How long a placer that has given up its own seats stays at most, to see its last orders through.
+const HANDOVER_TIME: Duration = Duration::from_secs(1);
 
 /// What a process does with the seats that it holds.
 pub trait Workload<S: Store> {
@@ -90,8 +80,8 @@ pub trait Workload<S: Store> {
     /// How readily a seat is given up.
     fn readiness(&self, held: &Self::Held) -> Readiness;
 
-    /// Called after each sweep on the first node that takes seats, with the size of the fleet.
-    fn swept_as_first(&mut self, _nodes: usize) {}
+    /// Called after each sweep on the placer, with the size of the fleet.
+    fn swept_as_placer(&mut self, _nodes: usize) {}
 }
 
 /// Why a seat is given up.
@@ -151,12 +141,14 @@ pub struct Options {
     pub about: Node,
     /// How many seats above its share a node recalls in one sweep.
     pub recalls_per_sweep: usize,
+    /// Chooses the nodes that get the remainder of the shares. Groups differ in it, so that small ones spread.
+    pub(super) rotation: u64,
 }
 
 impl Options {
     /// Settings from their parts.
     pub fn new(about: Node, recalls_per_sweep: usize) -> Options {
-        Options { about, recalls_per_sweep }
+        Options { about, recalls_per_sweep, rotation: 0 }
     }
 }
 
@@ -181,6 +173,8 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     options: Options,
     /// Whether this node takes no new seats.
     is_withdrawn: bool,
+    /// Whether its workload could begin further seats now.
+    is_ready: bool,
     /// Whether it gives up all seats, even those that no other node can take.
     is_leaving: bool,
     /// The seats that this node holds, by name.
@@ -189,29 +183,20 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     answers: Answers<S>,
     releases: Arc<Releases<S>>,
     reports: Reports,
-    placer: Placer,
+    election: Election,
+    /// `None` while another node places the seats.
+    placer: Option<Placer>,
     hints: Hints,
-    groups: Option<Arc<Groups>>,
-    /// The last known live nodes. They are incomplete until the balancer `has_listed` them.
-    nodes: BTreeMap<String, Node>,
-    has_listed: bool,
-    /// The nodes that have a presence record.
+    catalog: Option<OwnCatalog>,
+    /// `None` while this node has no presence.
+    life: Option<Life>,
+    /// From when this node asks for seats.
+    asks_from: Instant,
+    /// The nodes that have a presence record, and when the store last returned them.
     present_nodes: BTreeSet<String>,
-    /// When the store last returned `present_nodes`.
-    names_read_at: Instant,
-    /// Whether the store was unreachable, and this node's presence has not been seen since.
-    store_was_away: bool,
-    /// When the nodes are listed again, even if their names have not changed.
-    relist_nodes_at: Instant,
-    /// The nodes that have announced themselves, and until when that counts in place of a presence record.
-    announced_until: HashMap<String, Instant>,
-    /// From when this node gives up seats above its share. It waits for a node that has just joined, which claims none
-    /// yet.
-    give_surplus_at: Instant,
-    /// When this node may claim seats. `None` while it is missing from the fleet's list.
-    settling: Option<Settling>,
-    /// Seats that this node lost, and until when it leaves them to others.
-    resting: HashMap<String, Instant>,
+    names_read_at: Option<Instant>,
+    /// Seats that this node has dropped or lost, and until when it leaves them to others.
+    resting: BTreeMap<String, Instant>,
     /// Everything that runs in the background.
     background: FuturesUnordered<BoxFuture<'static, BackgroundResult>>,
     to_all_nodes: Messages,
@@ -224,22 +209,26 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     /// How many messages are being sent. A leaving node waits for them, because the last one tells the other nodes to
     /// take its share.
     messages_in_flight: usize,
-    /// How many more times this node announces whether it takes seats.
-    announcements_left: u32,
+    /// When this node resigns as the placer, once it has left with all its seats.
+    handover_ends: Option<Instant>,
 }
 
 /// A held seat, with what the workload keeps for it.
 struct HeldSeat<H> {
     /// The number of its claim. A later claim has a higher one.
     number: u64,
+    lease: crate::lease::Lease,
     state: H,
 }
 
 /// The result of one piece of background work.
 enum BackgroundResult {
     Names(Result<BTreeSet<String>, Error>),
-    Nodes(Result<Vec<LeaseView>, Error>),
-    Seats(Result<HashMap<String, Place>, Error>),
+    /// A listing for the placer of this term.
+    Seats {
+        term: u64,
+        places: Result<HashMap<String, Place>, Error>,
+    },
     /// Every claim of a burst has sent its answer.
     BurstEnded,
     Ended {
@@ -266,45 +255,49 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let mut balancer = Balancer {
             workload,
             env,
-            options,
             is_withdrawn: true,
+            is_ready: true,
             is_leaving: false,
             seats: BTreeMap::new(),
             claims: Claims::default(),
             answers: Answers::new(),
             releases: Arc::new(Releases::new(fleet.clone())),
             reports: Reports::default(),
-            placer: Placer::default(),
+            election: Election::default(),
+            placer: None,
             hints: Hints::default(),
-            groups: catalog.map(Groups::of),
-            nodes: BTreeMap::new(),
-            has_listed: false,
+            catalog: catalog.map(OwnCatalog::new),
+            life: None,
+            asks_from: now,
             present_nodes: BTreeSet::new(),
-            names_read_at: now,
-            store_was_away: false,
-            relist_nodes_at: now,
-            announced_until: HashMap::new(),
-            give_surplus_at: now,
-            settling: None,
-            resting: HashMap::new(),
+            names_read_at: None,
+            resting: BTreeMap::new(),
             background: FuturesUnordered::new(),
             to_all_nodes: Messages::new(fleet.broadcast().clone(), SUBJECT.to_owned()),
             to_this_node: Messages::new(fleet.broadcast().clone(), subject_of(fleet.node())),
-            tick_at: now,
+            tick_at: now + TICK / 2,
             sweep_at: now,
             regular_sweep_at: now,
             is_sweeping: false,
             messages_in_flight: 0,
-            announcements_left: 0,
+            handover_ends: None,
+            options,
             fleet,
         };
+        balancer.reports.recalls_left = balancer.options.recalls_per_sweep;
         balancer.spread_sweeps();
         balancer
     }
 
     /// Waits for the next reply, message or timer, and reacts to it. Dropping the future loses nothing.
     pub async fn step(&mut self) -> Step {
+        self.follow_presence();
+        if self.asks_for_seats() != self.reports.has_asked {
+            self.report_at(self.env.now());
+        }
+        self.hand_over();
         let wake_at = self.wake_at();
+        let to_placer = OptionFuture::from(self.placer.as_mut().map(|placer| placer.reports.next()));
         tokio::select! {
             Some(event) = self.background.next() => {
                 self.react(event);
@@ -317,27 +310,53 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             () = self.env.sleep_until(wake_at) => self.wake(),
             received = self.to_all_nodes.next() => self.receive(received),
             received = self.to_this_node.next() => self.receive(received),
+            Some(received) = to_placer => self.receive(received),
         }
     }
 
     fn wake_at(&self) -> Instant {
-        let sweep_at = self.may_sweep().then_some(self.sweep_at);
-        [self.reports.at, sweep_at].into_iter().flatten().fold(self.tick_at, Instant::min)
+        let timers = [
+            self.reports.at,
+            self.election.candidacy_at,
+            self.placer.as_ref().and_then(|placer| placer.plan_at),
+            self.placer.as_ref().and_then(|placer| placer.announce_at),
+            (!self.is_sweeping).then_some(self.sweep_at),
+            (self.env.now() < self.asks_from).then_some(self.asks_from),
+        ];
+        timers.into_iter().flatten().fold(self.tick_at.min(self.regular_sweep_at), Instant::min)
     }
 
     fn wake(&mut self) -> Step {
         let now = self.env.now();
-        if self.reports.at.is_some_and(|at| at <= now) {
-            self.report();
-        }
+        let is_due = |timer: Option<Instant>| timer.is_some_and(|at| at <= now);
+        // After a freeze, the presence may have ended.
+        self.follow_presence();
         let is_tick = self.tick_at <= now;
         if is_tick {
             self.tick_at = now + TICK;
-            self.tick_reports();
+            self.tick_election();
+            self.tick_claims();
             self.tick_placer();
             self.tick_hints();
         }
-        self.sweep();
+        if self.regular_sweep_at <= now {
+            self.begin_regular_sweep();
+        }
+        if self.sweep_at <= now && !self.is_sweeping {
+            self.sweep();
+        }
+        if is_due(self.election.candidacy_at) {
+            self.become_placer();
+        }
+        if is_due(self.placer.as_ref().and_then(|placer| placer.announce_at)) {
+            self.announce();
+        }
+        if is_due(self.placer.as_ref().and_then(|placer| placer.plan_at)) {
+            self.place();
+        }
+        if is_due(self.reports.at) {
+            self.report();
+        }
         if is_tick { Step::Ticked } else { Step::Reacted }
     }
 
@@ -351,11 +370,21 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
     }
 
+    fn hear(&mut self, message: Message) {
+        match message {
+            Message::Placer(placer) => self.hear_announcement(placer),
+            Message::Resigned { node } => self.hear_resignation(&node),
+            Message::Report(report) => self.take_report(*report),
+            Message::Catalog(part) => self.take_catalog_part(part),
+            Message::Receipt(receipt) => self.take_receipt(receipt),
+            Message::Order(order) => self.take_order(order),
+        }
+    }
+
     fn react(&mut self, event: BackgroundResult) {
         match event {
             BackgroundResult::Names(names) => self.found_names(names),
-            BackgroundResult::Nodes(nodes) => self.found_nodes(nodes),
-            BackgroundResult::Seats(seats) => self.found_seats(seats),
+            BackgroundResult::Seats { term, places } => self.found_seats(term, places),
             BackgroundResult::BurstEnded => {}
             BackgroundResult::Ended { seat, ended } => self.ended(seat, ended),
             BackgroundResult::Sent => self.messages_in_flight -= 1,
@@ -366,42 +395,30 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Shares these seats from now on.
     pub fn set_catalog(&mut self, catalog: Option<Arc<dyn Catalog>>) {
-        self.groups = catalog.map(Groups::of);
-        if let Some(groups) = &self.groups {
-            self.placer.follow_catalog(groups);
-        }
-        self.claims.resumes_at = None;
-        self.plan_again();
-        self.place();
+        self.catalog = catalog.map(OwnCatalog::new);
+        self.recall_excluded();
+        self.report_at(self.env.now());
     }
 
-    /// The version of the catalog.
-    fn version(&self) -> u64 {
-        self.groups.as_ref().map_or(0, |groups| groups.catalog.version())
-    }
-
-    /// Sets whether this node takes seats, and tells the other nodes of a change. [`Balancer::plan_again`] acts on it
-    /// at once.
+    /// Sets whether this node takes seats. A withdrawn node keeps only those that no other node can take.
     pub fn set_withdrawn(&mut self, is_withdrawn: bool) {
         if std::mem::replace(&mut self.is_withdrawn, is_withdrawn) != is_withdrawn {
-            self.announcements_left = ANNOUNCEMENT_REPEATS;
-            self.announce();
+            let now = self.env.now();
+            self.asks_from = now + SETTLE_TIME;
+            self.return_queued();
+            self.report_at(now);
         }
     }
 
-    /// Recalls the seats that this node may not hold any more, and begins a sweep.
-    pub fn plan_again(&mut self) {
-        self.forget_plan();
-        self.give_up(0);
-        self.sweep_at = self.env.now();
-        self.sweep();
+    /// Sets whether the workload could begin further seats now. Unlike a withdrawal, this moves no held seat.
+    pub(super) fn set_ready(&mut self, is_ready: bool) {
+        self.is_ready = is_ready;
     }
 
     /// Recalls every seat, and takes no other. Go on with the steps until the balancer [has left](Balancer::has_left).
     pub fn leave(&mut self) {
         self.is_leaving = true;
         self.set_withdrawn(true);
-        self.forget_plan();
         for held in self.held() {
             self.workload.recall(held, Recall::Leaving);
         }
@@ -409,10 +426,20 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Whether every seat has ended after [`Balancer::leave`], and the other nodes know it.
     pub fn has_left(&self) -> bool {
-        self.is_leaving
-            && self.seats_and_claims() == 0
-            && self.messages_in_flight == 0
-            && self.reports.returned.is_empty()
+        self.has_returned_all() && self.placer.is_none()
+    }
+
+    fn has_returned_all(&self) -> bool {
+        self.is_leaving && self.seats_and_claims() == 0 && self.reports.at.is_none() && self.messages_in_flight == 0
+    }
+
+    /// Lets a leaving placer resign once it has placed its own seats. Its successor would need a listing for them.
+    fn hand_over(&mut self) {
+        let Some(placer) = self.placer.as_ref().filter(|_| self.has_returned_all()) else { return };
+        let now = self.env.now();
+        if !placer.is_at_work() || now >= *self.handover_ends.get_or_insert(now + HANDOVER_TIME) {
+            self.resign();
+        }
     }
 
     /// Ends the balancer while work still runs. The leases must outlive that work, so they stay held until the process
@@ -436,24 +463,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.seats.len() + self.claims.under_way.len()
     }
 
-    /// The seats that this node holds or claims, with those that it would give up first at the end: seats that are
-    /// already stopping, and before them the newest idle ones.
+    /// The names of the seats that this node holds or claims.
     pub fn handles(&self) -> Vec<&str> {
-        let held = self.seats.iter().map(|(handle, held)| (self.workload.readiness(&held.state), held.number, handle));
-        let unstarted = Readiness { is_ending: false, is_idle: true };
-        let claimed = self.claims.under_way.iter().map(|(handle, number)| (unstarted, *number, handle));
-        let mut all: Vec<_> = held.chain(claimed).collect();
-        all.sort_unstable();
-        all.into_iter().map(|(.., handle)| handle.as_str()).collect()
-    }
-
-    /// Tells the other nodes whether this one takes seats, if that has changed lately.
-    fn announce(&mut self) {
-        if self.announcements_left > 0 {
-            self.announcements_left -= 1;
-            let message = Message::Node { id: self.fleet.node().to_owned(), node: self.own_node() };
-            self.send(SUBJECT.to_owned(), message);
-        }
+        self.seats.keys().chain(self.claims.under_way.keys()).map(String::as_str).collect()
     }
 
     fn send(&mut self, subject: String, message: Message) {
@@ -464,6 +476,14 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             message.send(&env, &broadcast, &subject).await;
             BackgroundResult::Sent
         }));
+    }
+
+    fn send_to_placer(&mut self, message: Message) {
+        if self.placer.is_some() {
+            self.hear(message);
+        } else {
+            self.send(PLACER_SUBJECT.to_owned(), message);
+        }
     }
 
     /// Sends a message to one node. One to this node needs no broker, and is never lost.

@@ -6,6 +6,7 @@
 
 mod member;
 mod shard;
+mod waiting;
 
 use std::collections::BTreeSet;
 use std::future::IntoFuture;
@@ -18,9 +19,11 @@ use coordproto::company::Placement;
 use coordproto::key::{KeyPrefix, Resource};
 use coordproto::slot::{AGE_MIN, DUTY_TTL_MAX};
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
+use self::shard::Grants;
 pub use self::shard::Shard;
+use self::waiting::WaitingShards;
 use super::balancer::Catalog;
 use super::{Coordination, Error};
 use crate::lease::GroupTerms;
@@ -85,15 +88,17 @@ impl<S: Store> JoinShards<S> {
         let ages = Ages::new(ttl, seat_ttl).filter(|_| self.renews_once);
         let terms = GroupTerms { prefix: KeyPrefix::group(&self.group)?, ttl, ages };
         let group = self.coordination.open_group(&self.group, terms)?;
-        let (grant, granted) = mpsc::unbounded_channel();
+        let waiting = Arc::new(WaitingShards::default());
+        let (has_granted, granted) = watch::channel(());
+        let grants = Grants { env: group.env().clone(), waiting: waiting.clone(), has_granted };
         let (has_left, left) = oneshot::channel::<()>();
-        let member = member::run(self.group, group, names.subscribe(), grant);
+        let member = member::run(self.group, group, names.subscribe(), grants);
         // The member outlives a dropped handle until its shards are given back, and keeps an embedded broker alive until then.
         self.coordination.env().clone().detach(async move {
             Box::pin(member).await;
             drop((self.coordination, has_left));
         });
-        Ok(Shards { names, granted, left })
+        Ok(Shards { names, waiting, granted, left })
     }
 }
 
@@ -114,7 +119,9 @@ impl<S: Store> IntoFuture for JoinShards<S> {
 pub struct Shards {
     /// The member leaves when this is dropped.
     names: watch::Sender<Arc<ShardNames>>,
-    granted: mpsc::UnboundedReceiver<Shard>,
+    waiting: Arc<WaitingShards>,
+    /// Signals each grant.
+    granted: watch::Receiver<()>,
     left: oneshot::Receiver<()>,
 }
 
@@ -122,23 +129,24 @@ impl Shards {
     /// Waits for the next shard that this process gets. The first comes after about two seconds, so that processes that start
     /// together take only their shares. While the brokers do not answer, it keeps waiting.
     ///
-    /// Keep calling it: a shard that waits here is held, and cannot move. Dropping the future loses nothing.
+    /// The process asks for shards from the first call on, so keep calling it. A shard that waits here for five seconds goes to
+    /// another process, and this one gets no further shard until its next call. Dropping the future loses nothing.
     pub async fn next(&mut self) -> Shard {
         loop {
-            let Some(shard) = self.granted.recv().await else {
+            if let Some(shard) = self.waiting.pick_up() {
+                return shard;
+            }
+            if self.granted.changed().await.is_err() {
                 tasks::end_with_runtime().await;
                 panic!("the runtime in which this process joined its group has ended");
-            };
-            if !shard.is_recalled() {
-                return shard;
             }
         }
     }
 
     /// Changes the names of the group's shards. A shard that is no longer among them is [recalled](Shard::recalled).
     ///
-    /// The names are not stored, so give each process the same ones under the same version. Until all have them, shares can be
-    /// uneven, and a new shard can be without a holder. No shard ever has two.
+    /// The names are not stored, so give them to each process. Meanwhile each shard goes to a process that names it, and
+    /// none has two holders.
     ///
     /// # Errors
     /// An invalid name, a lower version than this process has, or other names under its version. Nothing changes then.
@@ -163,8 +171,8 @@ impl Shards {
     /// It waits without a limit, so the calling task must not own a [`Shard`] itself. A shard whose release gets no answer moves
     /// after its TTL.
     pub async fn leave(self) {
-        let Shards { names, granted, left } = self;
-        drop((names, granted));
+        let Shards { names, left, .. } = self;
+        drop(names);
         let _has_left = left.await;
     }
 }
@@ -192,8 +200,9 @@ impl ShardNames {
 }
 
 impl Catalog for ShardNames {
-    fn version(&self) -> u64 {
-        self.version
+    /// Every shard that a live process names gets a holder, also while another process has a higher version.
+    fn epoch(&self) -> Option<u64> {
+        None
     }
 
     fn placement(&self, seat: &str) -> Option<&Placement> {

@@ -22,7 +22,7 @@ use super::{
     Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Refusal, Sent, Store, Values, Write,
     check_value,
 };
-use crate::broadcast::Broadcast;
+use crate::broadcast::{Broadcast, LosesMessage};
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
@@ -124,6 +124,7 @@ type Choose = futures_util::lock::Mutex<dyn FnMut(&Call<'_>) -> Fault + Send>;
 
 struct Script {
     choose: Mutex<Arc<Choose>>,
+    loses_message: Mutex<LosesMessage>,
     /// For every key, the oldest version seen that is no longer the newest.
     past: Mutex<HashMap<(String, Key), Past>>,
     /// The first index of every filter.
@@ -153,6 +154,7 @@ impl<S: Store> Faulty<S> {
     pub fn new(store: S, env: Env, choose: impl FnMut(&Call<'_>) -> Fault + Send + 'static) -> Faulty<S> {
         let script = Script {
             choose: Mutex::new(Arc::new(futures_util::lock::Mutex::new(choose))),
+            loses_message: Mutex::new(Arc::new(|_| false)),
             past: Mutex::default(),
             indexes: Mutex::default(),
             copies: Mutex::default(),
@@ -190,6 +192,17 @@ impl<S: Store> Faulty<S> {
         *self.script.choose.lock() = Arc::new(futures_util::lock::Mutex::new(choose));
     }
 
+    /// Chooses by its subject whether a broadcast of this process is lost. It affects only a store in memory.
+    pub fn lose_messages(&self, loses: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        *self.script.loses_message.lock() = Arc::new(loses);
+    }
+
+    /// Loses every request and every message from now on. To the other processes, this one has crashed.
+    pub fn crash(&self) {
+        self.choose(|_| Fault::DropRequest);
+        self.lose_messages(|_| true);
+    }
+
     /// How many late writes have not arrived yet.
     pub fn late_writes(&self) -> usize {
         self.script.late.load(Ordering::Acquire)
@@ -200,7 +213,8 @@ impl<S: Store> Store for Faulty<S> {
     type Bucket = Faulty<S::Bucket>;
 
     fn broadcast(&self) -> Broadcast {
-        self.below.broadcast()
+        let script = self.script.clone();
+        self.below.broadcast().losing(Arc::new(move |subject| script.loses_message.lock()(subject)))
     }
 
     fn bursts(&self) -> Bursts {

@@ -54,8 +54,8 @@ async fn blocked_program_keeps_its_lock_and_its_place_in_a_group() {
     });
     let token = blocked.await.unwrap();
     let other = connect_to(broker.access().clone()).leases_only().await.unwrap();
-    let _newcomer = other.shards("orders", 0..2).ttl(TTL).await.unwrap();
-    env.sleep(TTL * 2).await;
+    let mut newcomer = other.shards("orders", 0..2).ttl(TTL).await.unwrap();
+    assert!(env.within(env.now() + TTL * 2, newcomer.next()).await.is_err(), "its share is not given back yet");
     assert_eq!(other.holder("lock:report").await.unwrap().map(|holder| holder.epoch), Some(token));
     unblock.send(()).unwrap();
     tasks::blocking(|| program.join()).await.unwrap();

@@ -1,5 +1,7 @@
 //! Processes that share shards, on a store in memory. `loadgen shards` and the simulation also kill them.
 
+mod faults;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -30,6 +32,8 @@ struct Ledger {
     /// The receiver of each grant since the last look.
     grants: Vec<&'static str>,
     wrong: Vec<String>,
+    /// The processes that have crashed. Their workers do nothing.
+    dead: BTreeSet<&'static str>,
 }
 
 struct Group {
@@ -44,6 +48,7 @@ struct Group {
 
 /// A process whose workers give their shards back when they are asked.
 struct Member {
+    name: &'static str,
     link: Faulty<Memory>,
     /// Dropping it makes the process leave.
     names: mpsc::UnboundedSender<(u64, Range<u32>)>,
@@ -93,8 +98,18 @@ impl Group {
     }
 
     async fn join(&self, member: &'static str, shards: u32) -> Member {
+        self.join_with(member, 0..shards, |_| true).await
+    }
+
+    /// Its workers drop at once each shard that they cannot work.
+    async fn join_with(
+        &self,
+        member: &'static str,
+        names: impl IntoIterator<Item: ToString>,
+        can_work: impl Fn(&Shard) -> bool + Send + 'static,
+    ) -> Member {
         let link = self.processes.link();
-        let joining = self.processes.open_over(member, &link).await.shards("orders", 0..shards).ttl(self.ttl);
+        let joining = self.processes.open_over(member, &link).await.shards("orders", names).ttl(self.ttl);
         let mut shards = if self.renews_once { joining.renew_once_per_process() } else { joining }.await.unwrap();
         let (names, mut changes) = mpsc::unbounded_channel::<(u64, Range<u32>)>();
         let env = self.env().clone();
@@ -103,7 +118,9 @@ impl Group {
         let running = tasks::spawn(async move {
             loop {
                 tokio::select! {
-                    shard = shards.next() => tasks::detach(work(env.clone(), ledger.clone(), member, shard, finishes_in)),
+                    shard = shards.next() => if can_work(&shard) {
+                        tasks::detach(work(env.clone(), ledger.clone(), member, shard, finishes_in));
+                    },
                     change = changes.recv() => match change {
                         Some((version, names)) => shards.set_names(version, names).unwrap(),
                         None => return shards.leave().await,
@@ -111,12 +128,21 @@ impl Group {
                 }
             }
         });
-        Member { link, names, running }
+        Member { name: member, link, names, running }
+    }
+
+    /// Ends a process without a release or a message.
+    fn crash(&self, member: Member) {
+        member.link.crash();
+        self.ledger.lock().dead.insert(member.name);
     }
 
     fn shares(&self) -> BTreeMap<&'static str, usize> {
         let mut shares = BTreeMap::new();
-        for (member, _) in self.ledger.lock().held.values().filter(|(_, shard)| shard.is_held()) {
+        let ledger = self.ledger.lock();
+        for (member, _) in
+            ledger.held.values().filter(|(member, shard)| shard.is_held() && !ledger.dead.contains(member))
+        {
             *shares.entry(*member).or_default() += 1;
         }
         shares

@@ -21,7 +21,8 @@ fn page(env: &Env) -> String {
         ("8081", free_port().to_string()),
         ("n1=127.0.0.1 n2=127.0.0.2 n3=127.0.0.3", format!("{members} --api-port {}", free_port())),
         ("time_zone: UTC", format!("time_zone: {zone}")),
-        // On a busy machine, the seat can reach n1 by way of another node.
+        // On a busy machine, another node can be the first to ask for the seat.
+        ("n1 holds the seat.", "… holds the seat.".to_owned()),
         (
             "fencing token 1799179200000004\nfencing token 1799179290000031",
             "fencing token …\nfencing token …".to_owned(),

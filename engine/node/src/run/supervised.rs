@@ -126,10 +126,8 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
     };
     let connect = engine::connect_to(access).on_callers_runtime().node(&node).lease_ttl(settings.lease_ttl);
     let store = settings.replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await?;
-    let held = store.list("seat").await?.into_iter().filter(|lease| lease.owner == process);
-    let seats = held.filter_map(|lease| Some(lease.resource.name().strip_prefix("seat:")?.to_owned())).collect();
     election::wait(env, earlier::release_of(&Plane::from(store.clone()), &[process.to_owned()])).await?;
-    engine::coordination::balancer::announce_end(env, store.broadcast(), &node, seats).await;
+    engine::coordination::balancer::announce_end(env, store.broadcast(), &node).await;
     // Closing the connection would drop messages that are still buffered. The reply to this read proves that they left.
     store.holder(&format!("node:{node}")).await?;
     drop(store);

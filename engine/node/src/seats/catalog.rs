@@ -18,8 +18,8 @@ pub(super) fn current_catalog(company: &mut watch::Receiver<Option<Arc<Applied>>
 struct CompanySeats(Arc<Applied>);
 
 impl Catalog for CompanySeats {
-    fn version(&self) -> u64 {
-        self.0.epoch
+    fn epoch(&self) -> Option<u64> {
+        Some(self.0.epoch)
     }
 
     fn placement(&self, seat: &str) -> Option<&Placement> {

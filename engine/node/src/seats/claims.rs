@@ -123,7 +123,7 @@ impl<S: Store> Workload<S> for SeatWorkload<S> {
     }
 
     /// The balancer calls this on only one node of the fleet.
-    fn swept_as_first(&mut self, nodes: usize) {
+    fn swept_as_placer(&mut self, nodes: usize) {
         self.alignment.write_if_due(&self.fleet, self.env.now(), nodes);
     }
 }

@@ -228,7 +228,6 @@ impl<S: Store> RunningHost<S> {
         for held in self.balancer.held() {
             held.seat.block(Block::Posture, !admits_work);
         }
-        self.balancer.plan_again();
         self.tick();
     }
 
@@ -238,7 +237,6 @@ impl<S: Store> RunningHost<S> {
         if self.cannot_read != cannot_read {
             self.cannot_read = cannot_read;
             self.publish_status();
-            self.balancer.plan_again();
         }
         if cannot_read {
             for held in self.balancer.held() {

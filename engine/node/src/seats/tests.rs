@@ -212,7 +212,7 @@ impl Node {
 
     /// Ends the node without a release or a message.
     fn kill(self, fleet: &Fleet) {
-        self.cut(true);
+        self.store.crash();
         let name = on!(&self.plane, store => store.node());
         fleet.work.held.lock().retain(|_, (node, _)| node != name);
     }
@@ -447,6 +447,23 @@ async fn node_that_stops_before_it_takes_its_share_leaves_no_seat_without_a_hold
         assert_eq!(fleet.work.begun.load(Ordering::Relaxed), 90, "no seat has moved");
     }
     fleet.shared(&both, Duration::ZERO).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_node_in_a_crash_loop_costs_the_members_at_most_one_share() {
+    for (life, least) in [(1, 12), (4, 9)] {
+        let fleet = Fleet::new(12);
+        let _members = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+        fleet.shared(&[("n1", 4), ("n2", 4), ("n3", 4)], SWEEP).await;
+        let mut held = Vec::new();
+        for number in 0..120 / life {
+            let client = fleet.start(&format!("client.{number}")).await;
+            fleet.env.sleep(Duration::from_secs(life)).await;
+            client.kill(&fleet);
+            held.push(fleet.shares().values().sum::<usize>());
+        }
+        assert_eq!((held.iter().min(), held.last()), (Some(&least), Some(&12)), "{held:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

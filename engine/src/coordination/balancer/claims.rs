@@ -1,21 +1,17 @@
 //! The claims of a balancer: it takes the offered seats in bursts, and notes their ends.
 //!
-//! Uses `share`. Tests: `engine/node/src/seats/tests.rs`, `engine/node/src/seats/tests/bursts.rs`, `engine/node/src/seats/tests/scale.rs`.
+//! Uses `reports`. Tests: `engine/node/src/seats/tests.rs`, `engine/node/src/seats/tests/bursts.rs`, `engine/node/src/seats/tests/scale.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::backoff::Backoff;
 use crate::coordination::keeper::Lease;
 use crate::coordination::{Acquire, Error, Request};
-use crate::env::Instant;
-use crate::lease::LeaseState;
 use crate::store::Store;
 
-use super::sweep::SWEEP_EVERY;
-use super::{BackgroundResult, Balancer, Ended, HeldSeat, Workload};
+use super::sweep::SWEEP_INTERVAL;
+use super::{BackgroundResult, Balancer, Ended, HeldSeat, Recall, Workload};
 
 /// How many claims a pass begins with. Each granted claim allows one more, so an outage costs few requests.
 const CLAIMS_MIN: usize = 8;
@@ -23,9 +19,6 @@ const CLAIMS_MIN: usize = 8;
 /// The most claims under way: of one node, and of all nodes together.
 const CLAIMS_MAX: usize = 512;
 const FLEET_CLAIMS_MAX: usize = 2048;
-
-/// The wait after a pass that missed a seat. It doubles with each such pass in a row, up to a sweep.
-const MISS_WAIT: Duration = Duration::from_millis(50);
 
 /// The claims that a balancer makes or has planned.
 #[derive(Default)]
@@ -36,15 +29,10 @@ pub(super) struct Claims {
     queue: VecDeque<String>,
     /// The number of the last claim.
     last: u64,
-    /// The granted claims since the balancer last had no room.
-    pub(super) granted: usize,
-    /// Whether this pass has missed a seat, and how many passes in a row did before.
-    has_missed: bool,
-    misses: u32,
-    /// When the balancer may ask for seats again.
-    pub(super) resumes_at: Option<Instant>,
+    /// The granted claims since the balancer last claimed none for a tick.
+    granted: usize,
     /// Whether the claims wait until a sweep has reached the store.
-    is_halted: bool,
+    pub(super) is_halted: bool,
 }
 
 /// A seat, with the answer to its claim.
@@ -71,80 +59,61 @@ impl Claims {
 }
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
-    pub(super) fn may_claim(&self) -> bool {
-        // A seat that is claimed under an ended presence is never bound.
-        let has_ended = |presence: crate::lease::Lease| presence.state(&self.env) == LeaseState::Expired;
-        let is_absent = self.fleet.seat_ttl().is_some() && self.fleet.presence().is_some_and(has_ended);
-        self.has_settled() && !self.is_withdrawn && !self.claims.is_halted && !is_absent
-    }
-
-    /// Claims the offered seats that fit this node's share, and returns the others.
+    /// Claims the offered seats that this node may hold, and returns the others.
     pub(super) fn claim(&mut self, offered: Vec<String>) {
-        self.forget_plan();
-        let mut room = BTreeMap::from_iter(if self.may_claim() { self.plan().room } else { Vec::new() });
         for seat in offered {
-            if self.seats.contains_key(&seat) || self.claims.under_way.contains_key(&seat) {
-                continue;
-            }
-            let room = self.groups.as_ref().and_then(|groups| room.get_mut(groups.placement(&seat)?));
-            if let Some(room) = room.filter(|room| **room > 0) {
-                *room -= 1;
+            if self.may_hold(&seat) {
                 self.claims.queue.push_back(seat);
             } else {
-                self.claims.has_missed = true;
-                self.reports.returned.push(seat);
+                self.report_returned(seat);
             }
         }
-        self.advance();
+        self.claim_next();
     }
 
-    /// Returns the seats that are not claimed yet, because the shares have changed.
-    pub(super) fn forget_plan(&mut self) {
-        if !self.claims.queue.is_empty() {
-            self.reports.returned.extend(self.claims.queue.drain(..));
+    /// Shows the placer that the claims go on. Without any, the next ones begin with a small burst.
+    pub(super) fn tick_claims(&mut self) {
+        if self.claims.is_idle() {
+            self.claims.granted = 0;
+        } else {
             self.report_at(self.env.now());
         }
     }
 
-    /// Continues after a sweep has reached the store.
-    pub(super) fn resume_claims(&mut self) {
-        self.claims.is_halted = false;
-        self.claim_next();
-    }
-
-    /// Starts more claims, or ends the pass.
-    fn advance(&mut self) {
-        self.claim_next();
-        let now = self.env.now();
-        let claims = &mut self.claims;
-        if claims.is_idle() {
-            let wait = Backoff::new(MISS_WAIT, SWEEP_EVERY).limit(claims.misses);
-            let has_missed = std::mem::take(&mut claims.has_missed);
-            (claims.resumes_at, claims.misses) =
-                if has_missed { (Some(now + wait), claims.misses + 1) } else { (None, 0) };
-            self.report_at(now);
+    /// Returns the seats that are not claimed yet.
+    pub(super) fn return_queued(&mut self) {
+        for seat in std::mem::take(&mut self.claims.queue) {
+            self.report_returned(seat);
         }
     }
 
     /// Starts the next burst of claims, once half of the allowed number is free.
     fn claim_next(&mut self) {
+        if !self.asks_for_seats() {
+            return self.return_queued();
+        }
         let most = (FLEET_CLAIMS_MAX / self.present_nodes.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
         let allowed = most.min(CLAIMS_MIN + self.claims.granted);
         let under_way = self.claims.under_way.len();
-        if under_way > allowed / 2 || !self.may_claim() {
+        if under_way > allowed / 2 {
             return;
         }
-        let count = self.claims.queue.len().min(allowed - under_way);
-        let mut seats = Vec::from_iter(self.claims.queue.drain(..count));
+        let mut seats = Vec::new();
+        while under_way + seats.len() < allowed
+            && let Some(seat) = self.claims.queue.pop_front()
+        {
+            // Two placers may offer the same seat.
+            if !self.seats.contains_key(&seat) && !self.claims.under_way.contains_key(&seat) {
+                self.claims.last += 1;
+                self.claims.under_way.insert(seat.clone(), self.claims.last);
+                seats.push(seat);
+            }
+        }
         if seats.is_empty() {
             return;
         }
-        let mut requests = Vec::with_capacity(count);
-        for seat in &seats {
-            self.claims.last += 1;
-            self.claims.under_way.insert(seat.clone(), self.claims.last);
-            requests.push(Request { ttl: self.fleet.lease_ttl(), ..Request::new(format!("seat:{seat}")) });
-        }
+        let request = |seat| Request { ttl: self.fleet.lease_ttl(), ..Request::new(format!("seat:{seat}")) };
+        let requests = seats.iter().map(request).collect();
         let fleet = self.fleet.clone();
         let sender = self.answers.sender.clone();
         self.background.push(Box::pin(async move {
@@ -164,49 +133,47 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                 self.claims.granted += 1;
                 self.start(handle, number, lease);
             }
-            Ok(Acquire::Refused(_)) => self.claims.has_missed = true,
+            // This node's count then contradicts the placer's map, so the placer lists the seats.
+            Ok(Acquire::Refused(_)) => {}
             Err(error) => {
                 tracing::warn!(seat = handle, %error, "seat_claim_unknown");
-                self.halt(handle);
+                self.claims.is_halted = true;
+                self.claims.granted = 0;
+                self.report_returned(handle);
             }
         }
-        self.advance();
-    }
-
-    /// Returns a seat, and leaves the rest of the offer to the next sweep.
-    fn halt(&mut self, seat: String) {
-        self.reports.returned.push(seat);
-        self.claims.is_halted = true;
-        self.claims.has_missed = true;
-        self.claims.granted = 0;
+        self.claim_next();
+        if self.claims.is_idle() {
+            self.report_at(self.env.now());
+        }
     }
 
     fn start(&mut self, handle: String, number: u64, lease: Lease<S>) {
+        let tenure = lease.handle().clone();
         let (state, ended) = self.workload.start(&handle, lease, self.releases.clone(), self.is_leaving);
+        // The catalog may have changed during the claim.
+        if !self.may_hold(&handle) {
+            self.workload.recall(&state, Recall::Excluded);
+        }
         self.resting.remove(&handle);
         self.hints.note_change(self.env.now());
-        self.seats.insert(handle.clone(), HeldSeat { number, state });
+        self.seats.insert(handle.clone(), HeldSeat { number, lease: tenure, state });
         self.background.push(Box::pin(async move { BackgroundResult::Ended { seat: handle, ended: ended.await } }));
     }
 
     pub(super) fn ended(&mut self, handle: String, ended: Ended) {
+        let now = self.env.now();
         self.seats.remove(&handle);
-        self.hints.note_change(self.env.now());
-        match ended {
-            // If it is within the share, it comes back to this node.
-            Ended::Released => self.released(handle),
-            // A node that reached the store meanwhile has found the seat in one of its sweeps. After an outage none did.
-            Ended::Expired => self.rest(handle, 2 * SWEEP_EVERY),
-            Ended::Lost => self.rest(handle, self.fleet.lease_ttl()),
-            Ended::ByItself => {
-                self.released(handle.clone());
-                self.rest(handle, self.fleet.lease_ttl());
-            }
+        self.hints.note_change(now);
+        let rest = match ended {
+            Ended::Released => None,
+            // The placer has moved the seat by then, unless the store was away for all. The seat then returns.
+            Ended::Expired => Some(SWEEP_INTERVAL),
+            Ended::Lost | Ended::ByItself => Some(self.fleet.lease_ttl()),
+        };
+        if let Some(rest) = rest {
+            self.resting.insert(handle.clone(), now + rest);
         }
-    }
-
-    /// Leaves a seat to other nodes for a while.
-    fn rest(&mut self, handle: String, wait: Duration) {
-        self.resting.insert(handle, self.env.now() + wait);
+        self.report_returned(handle);
     }
 }

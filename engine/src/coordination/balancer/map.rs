@@ -1,110 +1,189 @@
 //! The placer's picture of who holds which seat. It may be wrong: a lease's compare-and-set decides.
 //!
-//! Uses [`coordproto::placement`], and neither the store nor a clock. Tests: `engine/node/src/seats/tests/placers.rs`.
+//! Uses `catalog`, and neither the store nor a clock. Tests: `tests.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use coordproto::company::Placement;
-use coordproto::placement::{Node, shares};
 
-use super::messages::{Demand, LIST_MAX};
-use super::share::Groups;
+use super::catalog::{Catalog, Digest};
 
 /// Where a seat is. The default is a free seat without a hint.
 #[derive(Clone, Default)]
 pub(super) struct Place {
     /// Its holder, or the last one.
     pub(super) node: String,
-    pub(super) is_held: bool,
+    pub(super) state: SeatState,
 }
 
-/// The seats of one group whose [`Place`] names one node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum SeatState {
+    #[default]
+    Free,
+    /// The node holds it, or was offered it.
+    Held,
+    /// The node gives it up once its work has ended.
+    Recalled,
+}
+
+/// The catalogs of the nodes that take seats.
+#[derive(Clone, Default)]
+pub(super) struct Catalogs {
+    pub(super) by_digest: BTreeMap<Digest, Arc<dyn Catalog>>,
+    /// The one with the highest [epoch](Catalog::epoch), which overrules the others.
+    pub(super) newest: Option<Digest>,
+}
+
+impl PartialEq for Catalogs {
+    fn eq(&self, other: &Catalogs) -> bool {
+        self.newest == other.newest && self.by_digest.keys().eq(other.by_digest.keys())
+    }
+}
+
+/// Seats that the same nodes may hold: they have one placement, and the same catalogs name them.
+pub(super) struct SeatClass {
+    pub(super) placement: Placement,
+    pub(super) catalogs: Vec<Digest>,
+    pub(super) size: usize,
+    /// By the node that their [`Place`] names.
+    pub(super) by_node: BTreeMap<String, NodeSeats>,
+}
+
+/// The seats of one class whose [`Place`] names one node.
 #[derive(Default)]
-struct Part {
-    held: usize,
-    free: BTreeSet<String>,
+pub(super) struct NodeSeats {
+    pub(super) free: BTreeSet<String>,
+    pub(super) held: BTreeSet<String>,
+    pub(super) recalled: BTreeSet<String>,
 }
 
-pub(super) struct Map {
-    groups: Arc<Groups>,
-    /// By handle. It also has held seats that the catalog lacks.
+impl NodeSeats {
+    fn with_state(&mut self, state: SeatState) -> &mut BTreeSet<String> {
+        match state {
+            SeatState::Free => &mut self.free,
+            SeatState::Held => &mut self.held,
+            SeatState::Recalled => &mut self.recalled,
+        }
+    }
+}
+
+impl SeatClass {
+    /// How many seats a node holds and keeps.
+    pub(super) fn held_by(&self, node: &str) -> usize {
+        self.by_node.get(node).map_or(0, |seats| seats.held.len())
+    }
+
+    fn add(&mut self, seat: &str, place: &Place) {
+        self.by_node.entry(place.node.clone()).or_default().with_state(place.state).insert(seat.to_owned());
+    }
+
+    fn remove(&mut self, seat: &str, place: &Place) {
+        let Some(seats) = self.by_node.get_mut(&place.node) else { return };
+        seats.with_state(place.state).remove(seat);
+        if seats.free.is_empty() && seats.held.is_empty() && seats.recalled.is_empty() {
+            self.by_node.remove(&place.node);
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct SeatMap {
+    pub(super) catalogs: Catalogs,
+    pub(super) classes: Vec<SeatClass>,
+    /// By name. It also has held seats that no catalog names.
     places: HashMap<String, Place>,
-    /// The catalog's seats by group and node.
-    parts: BTreeMap<Placement, BTreeMap<String, Part>>,
+    /// The index of each named seat's class.
+    class_of: HashMap<String, usize>,
 }
 
-impl Map {
-    pub(super) fn new(groups: Arc<Groups>, mut places: HashMap<String, Place>) -> Map {
-        let parts = groups.sizes.keys().map(|placement| (placement.clone(), BTreeMap::new())).collect();
-        let mut map = Map { groups: groups.clone(), places: HashMap::new(), parts };
-        for seat in groups.catalog.seats().map(|(seat, _)| seat) {
+impl SeatMap {
+    pub(super) fn new(catalogs: Catalogs, mut places: HashMap<String, Place>) -> SeatMap {
+        let mut map = SeatMap::default();
+        let mut class_indexes = BTreeMap::new();
+        let deciding = catalogs.by_digest.iter().filter(|(digest, _)| catalogs.newest.is_none_or(|it| it == **digest));
+        for (seat, placement) in deciding.flat_map(|(_, catalog)| catalog.seats()) {
+            if map.class_of.contains_key(seat) {
+                continue;
+            }
+            let agreeing = catalogs.by_digest.iter().filter(|(_, catalog)| catalog.placement(seat) == Some(placement));
+            let digests: Vec<Digest> = agreeing.map(|(digest, _)| *digest).collect();
+            let index = *class_indexes.entry((placement, digests)).or_insert_with_key(|(_, digests)| {
+                let catalogs = digests.clone();
+                map.classes.push(SeatClass {
+                    placement: placement.clone(),
+                    catalogs,
+                    size: 0,
+                    by_node: BTreeMap::new(),
+                });
+                map.classes.len() - 1
+            });
+            map.classes[index].size += 1;
+            map.class_of.insert(seat.to_owned(), index);
             map.set(seat, places.remove(seat).unwrap_or_default());
         }
-        map.places.extend(places.into_iter().filter(|(_, place)| place.is_held));
+        map.places.extend(places.into_iter().filter(|(_, place)| place.state != SeatState::Free));
+        map.catalogs = catalogs;
         map
     }
 
-    pub(super) fn into_places(self) -> HashMap<String, Place> {
-        self.places
+    /// Sorts the seats into the classes of other catalogs.
+    pub(super) fn follow(&mut self, catalogs: Catalogs) {
+        if self.catalogs != catalogs {
+            *self = SeatMap::new(catalogs, std::mem::take(&mut self.places));
+        }
+    }
+
+    /// Replaces the holders with those of a listing. A free seat keeps its last holder, and a recalled one its state.
+    pub(super) fn replace_holders(&mut self, mut listed: HashMap<String, Place>) {
+        for (seat, known) in std::mem::take(&mut self.places) {
+            match listed.get_mut(&seat) {
+                Some(place) if known.state == SeatState::Recalled && place.node == known.node => *place = known,
+                Some(_) => {}
+                None => drop(listed.insert(seat, Place { state: SeatState::Free, ..known })),
+            }
+        }
+        *self = SeatMap::new(std::mem::take(&mut self.catalogs), listed);
     }
 
     fn set(&mut self, seat: &str, place: Place) {
-        let before = self.places.insert(seat.to_owned(), place.clone());
-        let Some(parts) = self.groups.placement(seat).and_then(|group| self.parts.get_mut(group)) else { return };
-        if let Some(before) = before {
-            let part = parts.entry(before.node).or_default();
-            part.held -= usize::from(before.is_held);
-            part.free.remove(seat);
+        let Some(class) = self.class_of.get(seat).map(|index| &mut self.classes[*index]) else {
+            match place.state {
+                SeatState::Free => self.places.remove(seat),
+                SeatState::Held | SeatState::Recalled => self.places.insert(seat.to_owned(), place),
+            };
+            return;
+        };
+        if let Some(before) = self.places.get(seat) {
+            class.remove(seat, before);
         }
-        let part = parts.entry(place.node).or_default();
-        if place.is_held {
-            part.held += 1;
-        } else {
-            part.free.insert(seat.to_owned());
-        }
+        class.add(seat, &place);
+        self.places.insert(seat.to_owned(), place);
     }
 
-    /// Marks a seat as held by a node.
-    pub(super) fn hold(&mut self, node: &str, seat: &str) {
-        self.set(seat, Place { node: node.to_owned(), is_held: true });
-    }
-
-    /// Frees a seat that a node has returned, unless it has gone to another node since.
-    pub(super) fn free(&mut self, node: &str, seat: &str) {
-        if self.places.get(seat).is_none_or(|place| !place.is_held || place.node == node) {
-            self.set(seat, Place { node: node.to_owned(), is_held: false });
+    /// Notes an offer, a recall or a release. The last two count only for the node that has the seat.
+    pub(super) fn note(&mut self, seat: &str, place: Place) {
+        let is_with_node = |known: &Place| known.node == place.node && known.state != SeatState::Free;
+        if place.state == SeatState::Held || self.places.get(seat).is_some_and(is_with_node) {
+            self.set(seat, place);
         }
     }
 
-    pub(super) fn held_by(&self, node: &str) -> Vec<String> {
-        let held = self.places.iter().filter(|(_, place)| place.is_held && place.node == node);
-        held.map(|(seat, _)| seat.clone()).collect()
+    /// The seats that a node holds, also the recalled ones.
+    pub(super) fn seats_of(&self, node: &str) -> Vec<String> {
+        let of_node = self.places.iter().filter(|(_, place)| place.state != SeatState::Free && place.node == node);
+        of_node.map(|(seat, _)| seat.clone()).collect()
     }
 
-    /// How many of the catalog's seats each node holds.
-    pub(super) fn counts(&self) -> BTreeMap<&str, usize> {
+    /// How many named seats each holder has, also the recalled ones.
+    pub(super) fn holders(&self) -> BTreeMap<&str, usize> {
         let mut counts = BTreeMap::new();
-        self.parts.values().flatten().for_each(|(node, part)| *counts.entry(node.as_str()).or_default() += part.held);
-        counts
-    }
-
-    /// Chooses free seats for a node: those that it held last, then those that their last holder has no room for, then any.
-    pub(super) fn choose(&self, node: &str, demand: &Demand, nodes: &BTreeMap<String, Node>) -> Vec<String> {
-        let mut chosen = Vec::new();
-        for (placement, room) in &demand.room {
-            let parts = self.parts.get(placement).filter(|parts| parts.values().any(|part| !part.free.is_empty()));
-            let Some(parts) = parts else { continue };
-            let shares = shares(placement, self.groups.sizes[placement], nodes);
-            let others = parts.iter().filter(|(id, _)| *id != node).map(|(id, part)| {
-                (&part.free, shares.get(id.as_str()).map_or(0, |share| share.saturating_sub(part.held)))
-            });
-            let own = parts.get(node).into_iter().flat_map(|part| &part.free);
-            let own = own.filter(|seat| !demand.resting.contains(*seat));
-            let spare = others.clone().flat_map(|(free, kept)| free.iter().skip(kept));
-            let kept = others.flat_map(|(free, kept)| free.iter().take(kept));
-            chosen.extend(own.chain(spare).chain(kept).take((*room).min(LIST_MAX - chosen.len())).cloned());
+        for (node, seats) in self.classes.iter().flat_map(|class| &class.by_node) {
+            let count = seats.held.len() + seats.recalled.len();
+            if count > 0 {
+                *counts.entry(node.as_str()).or_default() += count;
+            }
         }
-        chosen
+        counts
     }
 }

@@ -6,81 +6,174 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 
-use crate::broadcast::{Broadcast, Listener, Message as Received};
-use crate::env::Env;
 use coordproto::company::Placement;
 use coordproto::lease::KnownVersion;
 use coordproto::placement::Node;
 use serde::{Deserialize, Serialize};
 
+use super::catalog::Digest;
+use crate::broadcast::{Broadcast, Listener, Message as Received};
+use crate::env::Env;
+
 /// The subject of messages to every balancer. Each balancer also has a subject below it.
 pub const SUBJECT: &str = "seats";
 
-/// The most entries in a list of a message.
-pub(super) const LIST_MAX: usize = 1024;
+/// The subject that only a placer listens to.
+pub(super) const PLACER_SUBJECT: &str = "seats.placer";
+
+/// The most names in a list of a message, and their most bytes. A report has four lists, and a broker takes 1 MiB.
+const LIST_NAMES_MAX: usize = 1024;
+const LIST_BYTES_MAX: usize = 64 * 1024;
 
 /// How long a message may take.
-const SEND_WITHIN: Duration = Duration::from_secs(2);
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A message of a balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "about", rename_all = "lowercase")]
 pub(super) enum Message {
-    /// A node has joined, or withdraws, or takes seats again.
-    Node {
-        /// Its id.
-        id: String,
-        /// What it says about itself.
-        node: Node,
-    },
-    /// To the placer, which answers at once with an [`Offer`].
-    Report(Report),
-    /// From the placer.
-    Offer(Offer),
+    /// From the placer to all, when it begins and in each sweep.
+    Placer(PlacerIdentity),
+    /// To all: this node places no seats any more.
+    Resigned { node: String },
+    /// To the placer, which answers at once with a [`Receipt`].
+    Report(Box<Report>),
+    /// To the placer, which has asked for it.
+    Catalog(CatalogPart),
+    /// From the placer to one node.
+    Receipt(Receipt),
+    /// From the placer to one node, which confirms it in a [`Report`].
+    Order(Order),
+}
+
+/// What a placer says about itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct PlacerIdentity {
+    pub(super) node: String,
+    /// A random number, which is new each time that a node becomes the placer.
+    pub(super) term: u64,
+    /// The fencing token of its presence. Of two placers, the one with the lower token stays.
+    pub(super) token: u64,
+    /// For how long it has had that presence.
+    pub(super) age: Duration,
 }
 
 /// Released versions by seat. The claim of such a seat needs no read.
 pub(super) type KnownReleases = BTreeMap<String, KnownVersion>;
 
-/// What has changed on a node.
+/// The state of a node, and what has changed since its last report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Report {
     pub(super) node: String,
-    /// The version of its catalog.
-    pub(super) epoch: u64,
-    /// The seats that it has released, or was offered and has not claimed.
+    pub(super) status: NodeStatus,
+    /// For how long it has had its presence.
+    pub(super) age: Duration,
+    /// The seats that it has released or lost, or was offered and has not claimed.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) returned: Vec<String>,
     /// The releases of those seats, as far as it knows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) releases: KnownReleases,
-    /// `None` while it works on an offer.
-    pub(super) demand: Option<Demand>,
+    /// The seats that it has recalled for the last order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) recalled: Vec<String>,
 }
 
-/// The state of a node that claims no seat at the moment.
+/// What the placer has to know about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Demand {
-    /// The number of the last offer with seats that it got.
-    pub(super) offer: u64,
+pub(super) struct NodeStatus {
+    /// The fencing token of its last presence. Another token means another life of the node.
+    pub(super) token: Option<u64>,
+    pub(super) about: Node,
+    /// Whether it would claim an offered seat now.
+    pub(super) asks: bool,
+    /// Whether it has had its presence for less than a TTL.
+    pub(super) is_newcomer: bool,
+    pub(super) catalog: Option<Digest>,
+    pub(super) epoch: Option<u64>,
     /// How many seats it holds.
     pub(super) held: usize,
-    /// How many more it takes of each group, the most constrained first.
-    pub(super) room: Vec<(Placement, usize)>,
-    /// The seats that it has lost, and leaves to others for now.
+    /// How many more seats it would recall in this sweep.
+    pub(super) recalls_left: usize,
+    /// The number of the last order that it got.
+    pub(super) order: u64,
+    /// Whether it still claims the seats of that order.
+    pub(super) is_claiming: bool,
+    /// The seats that it has dropped or lost, and leaves to others for now.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) resting: BTreeSet<String>,
 }
 
-/// Seats that seem to be free. The placer offers each to one node.
+/// Some seats of a catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct CatalogPart {
+    pub(super) digest: Digest,
+    pub(super) index: usize,
+    /// How many parts the catalog has.
+    pub(super) parts: usize,
+    pub(super) seats: Vec<(String, Placement)>,
+}
+
+/// Shows a node that a placer has its report.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Receipt {
+    pub(super) placer: PlacerIdentity,
+    /// Whether the placer lacks the node's catalog.
+    pub(super) wants_catalog: bool,
+}
+
+/// What a node should claim and recall. An empty order asks whether the node still lives.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Offer {
-    pub(super) placer: String,
+pub(super) struct Order {
     pub(super) number: u64,
-    pub(super) seats: Vec<String>,
+    /// Seats that seem to be free. The placer offers each to one node.
+    pub(super) offer: Vec<String>,
     /// The releases of those seats, as far as the placer knows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) releases: KnownReleases,
-    /// Whether the placer has the catalog of the report, and can read the store.
-    pub(super) is_ready: bool,
+    pub(super) recalls: Vec<RecallOrder>,
+}
+
+/// Asks a node to give up `count` of these seats. Only the node knows which of them are idle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct RecallOrder {
+    pub(super) count: usize,
+    pub(super) among: Vec<String>,
+}
+
+/// Counts the names of one list in a message.
+#[derive(Default)]
+pub(super) struct ListSize {
+    names: usize,
+    bytes: usize,
+}
+
+impl ListSize {
+    /// Counts a name, unless the list is full.
+    pub(super) fn admits(&mut self, name: &str) -> bool {
+        if self.names == LIST_NAMES_MAX || self.bytes >= LIST_BYTES_MAX {
+            return false;
+        }
+        self.names += 1;
+        self.bytes += name.len();
+        true
+    }
+}
+
+/// Splits items into lists that each fit a message. There is at least one list.
+pub(super) fn batches<T>(items: impl IntoIterator<Item = T>, name_of: impl Fn(&T) -> &String) -> Vec<Vec<T>> {
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
+    let mut size = ListSize::default();
+    for item in items {
+        while !size.admits(name_of(&item)) {
+            batches.push(std::mem::take(&mut batch));
+            size = ListSize::default();
+        }
+        batch.push(item);
+    }
+    batches.push(batch);
+    batches
 }
 
 impl Message {
@@ -89,7 +182,7 @@ impl Message {
     }
 
     pub(super) async fn send(&self, env: &Env, broadcast: &Broadcast, subject: &str) {
-        let sent = env.within(env.now() + SEND_WITHIN, broadcast.send(subject, self.encode().into())).await;
+        let sent = env.within(env.now() + SEND_TIMEOUT, broadcast.send(subject, self.encode().into())).await;
         if !matches!(sent, Ok(Ok(()))) {
             tracing::debug!(subject, "seat_message_not_sent");
         }
@@ -104,14 +197,13 @@ pub(super) fn subject_of(node: &str) -> String {
     })
 }
 
-/// Speaks for a node that has died, and whose seats are released. Only the balancers know which of them is the placer.
-pub async fn announce_end(env: &Env, broadcast: &Broadcast, id: &str, seats: Vec<String>) {
-    let node = Node { withdrawn: true, seats: Some(0), ..Node::default() };
-    Message::Node { id: id.to_owned(), node }.send(env, broadcast, SUBJECT).await;
-    for returned in seats.chunks(LIST_MAX) {
-        let report = Report { node: id.to_owned(), returned: returned.to_vec(), ..Report::default() };
-        Message::Report(report).send(env, broadcast, SUBJECT).await;
-    }
+/// Speaks for a node that has died, and whose seats are released. It may have been the placer.
+pub async fn announce_end(env: &Env, broadcast: &Broadcast, node: &str) {
+    // The placer finds the seats with a listing, because this count contradicts its map.
+    let status = NodeStatus { about: Node { withdrawn: true, ..Node::default() }, held: 0, ..NodeStatus::default() };
+    let report = Report { node: node.to_owned(), status, ..Report::default() };
+    Message::Report(Box::new(report)).send(env, broadcast, PLACER_SUBJECT).await;
+    Message::Resigned { node: node.to_owned() }.send(env, broadcast, SUBJECT).await;
 }
 
 /// Receives the messages of the other balancers.

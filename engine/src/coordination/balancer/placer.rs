@@ -1,288 +1,250 @@
-//! The placer: the balancer that the others report to. It offers each free seat to one node with room.
+//! The placer: the one balancer that the others report to. It offers free seats, and orders recalls.
 //!
-//! It lists the seats once, and follows the reports from then on. It lists again only while a node waits for seats. `docs/internals/shards.md`
-//! has the reasons. Uses `map`. Tests: `engine/node/src/seats/tests/placers.rs`, `engine/node/src/seats/tests/counted.rs`.
+//! It stores nothing. A new placer gets the nodes from their reports, and the holders from one listing.
+//!
+//! Uses `members`, `plan` and `listings`. Protocol: `docs/internals/shards.md`. Tests:
+//! `engine/node/src/seats/tests/placers.rs`, `engine/node/src/seats/tests/counted.rs`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::record::lease::node_of;
-
-use crate::backoff::Backoff;
-use crate::coordination::{Coordination, Error};
+use super::catalog::{Catalog, Digest, OwnCatalog, PartialCatalog};
+use super::listings::Listings;
+use super::map::{Catalogs, Place, SeatMap, SeatState};
+use super::members::{Member, PATIENCE, candidates};
+use super::messages::{CatalogPart, Message, Messages, Order, Receipt, Report};
+use super::plan::{PlanRules, plan};
+use super::{Balancer, TICK, Workload};
 use crate::env::Instant;
-use crate::lease::LeaseView;
 use crate::store::Store;
 
-use super::map::{Map, Place};
-use super::messages::{Demand, Message, Offer, Report};
-use super::share::Groups;
-use super::sweep::SWEEP_EVERY;
-use super::{BackgroundResult, Balancer, Workload};
+/// One plan serves all reports that arrive within this time.
+const PLAN_DELAY: Duration = Duration::from_millis(10);
 
-/// How long a node waits for seats before the placer suspects a lost message. A waiting node reports twice in this time.
-const WAIT_MAX: Duration = SWEEP_EVERY.saturating_mul(2);
+/// While nodes keep joining, a placer that has just started waits this long after each.
+const WAIT_AFTER_JOIN: Duration = Duration::from_secs(1);
 
-/// A report that does not name an older offer has missed it. It may have crossed a newer one.
-const OFFER_ARRIVES_WITHIN: Duration = Duration::from_secs(3);
-
-/// The first pause between two listings, and the longest. It doubles while they do not help.
-const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-
-/// The least pause after a listing, as a multiple of its duration. It is at most one sweep.
-const PAUSE_FACTOR: u32 = 20;
-
-/// After this many failed listings in a row, the placer lets the next node try.
-const FAILURES_MAX: u32 = 3;
-
-/// What a balancer knows as a placer. It is empty on a balancer that gets no reports.
-#[derive(Default)]
+/// What a balancer knows while it is the placer.
 pub(super) struct Placer {
-    map: Option<Map>,
-    clients: BTreeMap<String, Client>,
-    listing: Option<Listing>,
-    /// When the last listing ended, and when the next may begin.
-    listed: Option<(Instant, Instant)>,
-    /// The listings since no node was waiting, and the failed ones in a row.
-    listings: u32,
-    failures: u32,
+    pub(super) term: u64,
+    pub(super) reports: Messages,
+    pub(super) members: BTreeMap<String, Member>,
+    /// The catalogs of the members, and those that are on their way.
+    catalogs: BTreeMap<Digest, Arc<dyn Catalog>>,
+    requested: BTreeMap<Digest, RequestedCatalog>,
+    /// Since when the nodes have had different catalogs.
+    catalogs_differ_since: Option<Instant>,
+    /// `None` until the first listing has ended.
+    pub(super) map: Option<SeatMap>,
+    pub(super) listings: Listings,
+    /// When it begins to give orders, and how far joins can delay that.
+    gathered_at: Instant,
+    gathered_by: Instant,
+    pub(super) plan_at: Option<Instant>,
+    pub(super) announce_at: Option<Instant>,
 }
 
-/// A node that reports to this placer.
-struct Client {
-    /// Its last demand. An offer empties the room.
-    demand: Demand,
-    reported: Instant,
-    waits_since: Instant,
-    /// The offer that it works on, and its time.
-    offer: Option<(Offer, Instant)>,
-}
-
-impl Client {
-    fn waits(&self) -> bool {
-        !self.demand.room.is_empty()
-    }
-}
-
-/// A listing under way.
-struct Listing {
-    began: Instant,
-    /// The changes that its result may lack, the oldest first.
-    changes: Vec<(String, Place)>,
+struct RequestedCatalog {
+    at: Instant,
+    parts: PartialCatalog,
 }
 
 impl Placer {
-    /// Notes that a node takes these seats, or has returned them.
-    pub(super) fn note(&mut self, node: &str, seats: &[String], is_held: bool) {
+    pub(super) fn new(term: u64, reports: Messages, listings: Listings, gathering: [Instant; 2]) -> Placer {
+        let [gathered_at, gathered_by] = gathering;
+        Placer {
+            term,
+            reports,
+            members: BTreeMap::new(),
+            catalogs: BTreeMap::new(),
+            requested: BTreeMap::new(),
+            catalogs_differ_since: None,
+            map: None,
+            plan_at: Some(listings.next_at),
+            listings,
+            gathered_at,
+            gathered_by,
+            announce_at: None,
+        }
+    }
+
+    /// Notes that a node was offered these seats, has recalled them, or has returned them.
+    pub(super) fn note(&mut self, node: &str, seats: &[String], state: SeatState) {
         for seat in seats {
-            match &mut self.map {
-                Some(map) if is_held => map.hold(node, seat),
-                Some(map) => map.free(node, seat),
-                None => {}
-            }
-            if let Some(listing) = &mut self.listing {
-                listing.changes.push((seat.clone(), Place { node: node.to_owned(), is_held }));
+            let place = Place { node: node.to_owned(), state };
+            self.listings.note(seat, &place);
+            if let Some(map) = &mut self.map {
+                map.note(seat, place);
             }
         }
     }
 
-    /// Frees the seats of a node whose presence has ended. They were bound to it or renewed before it, so they have ended too.
-    pub(super) fn node_gone(&mut self, node: &str) {
-        self.clients.remove(node);
-        let seats = self.map.as_ref().map(|map| map.held_by(node)).unwrap_or_default();
-        self.note(node, &seats, false);
+    /// Plans at this time at the latest.
+    pub(super) fn plan_by(&mut self, at: Instant) {
+        self.plan_at = Some(self.plan_at.map_or(at, |planned| planned.min(at)));
     }
 
-    /// Drops the demand of a node that takes no more seats, and frees its open offer. It may end without another report.
-    pub(super) fn node_withdrawn(&mut self, node: &str) {
-        if let Some((offer, _)) = self.clients.remove(node).and_then(|client| client.offer) {
-            self.note(node, &offer.seats, false);
+    /// Frees the seats of the nodes whose presence has ended. They were bound to it or renewed with it, so they end with it.
+    pub(super) fn follow_presences(&mut self, before: &BTreeSet<String>, present: &BTreeSet<String>) {
+        for node in before.difference(present) {
+            let seats = self.map.as_ref().map(|map| map.seats_of(node)).unwrap_or_default();
+            self.note(node, &seats, SeatState::Free);
         }
+        self.members.retain(|id, member| present.contains(id) || member.is_live());
+        let named: BTreeSet<Digest> = self.members.values().filter_map(|member| member.status.catalog).collect();
+        self.catalogs.retain(|digest, _| named.contains(digest));
+        self.requested.retain(|digest, _| named.contains(digest));
     }
 
-    pub(super) fn follow_catalog(&mut self, groups: &Arc<Groups>) {
-        self.map = self.map.take().map(|map| Map::new(groups.clone(), map.into_places()));
+    /// Whether a node should send this catalog. Of many nodes with the same one, only one in each tick does.
+    fn requests_catalog(&mut self, digest: Digest, own: Option<&OwnCatalog>, now: Instant) -> bool {
+        if let Some(own) = own.filter(|own| own.digest == digest) {
+            self.catalogs.insert(digest, own.seats.clone());
+        }
+        if self.catalogs.contains_key(&digest) || self.requested.get(&digest).is_some_and(|it| now < it.at + TICK) {
+            return false;
+        }
+        self.requested
+            .entry(digest)
+            .or_insert_with(|| RequestedCatalog { at: now, parts: PartialCatalog::default() })
+            .at = now;
+        true
     }
 
-    /// Drops what this balancer knows, because it has missed reports.
-    pub(super) fn forget(&mut self) {
-        self.map = None;
-        self.clients = BTreeMap::new();
+    /// The known catalogs of the nodes that may take seats.
+    pub(super) fn live_catalogs(&self) -> Catalogs {
+        let mut by_digest = BTreeMap::new();
+        let mut newest = None;
+        for Member { status, .. } in self.members.values().filter(|it| it.is_live() && !it.status.about.withdrawn) {
+            let Some((digest, catalog)) = status.catalog.and_then(|it| self.catalogs.get_key_value(&it)) else {
+                continue;
+            };
+            by_digest.insert(*digest, catalog.clone());
+            newest = newest.max(status.epoch.map(|epoch| (epoch, *digest)));
+        }
+        Catalogs { by_digest, newest: newest.map(|(_, digest)| digest) }
     }
 
-    fn pause(&self, first: Duration, most: Duration) -> Duration {
-        Backoff::new(first, most).limit(self.listings.saturating_sub(1))
+    /// Whether some order is open, or a plan is due.
+    pub(super) fn is_at_work(&self) -> bool {
+        self.plan_at.is_some() || self.members.values().any(|member| member.order.is_some())
+    }
+
+    /// The orders for the nodes, as far as the map allows.
+    fn orders(&mut self, now: Instant, rotation: u64) -> BTreeMap<String, Order> {
+        let catalogs = self.live_catalogs();
+        self.catalogs_differ_since = (catalogs.by_digest.len() > 1).then(|| self.catalogs_differ_since.unwrap_or(now));
+        let Some(map) = &mut self.map else { return BTreeMap::new() };
+        map.follow(catalogs);
+        let is_recalling = |member: &Member| member.unconfirmed_order().is_some_and(|it| !it.order.recalls.is_empty());
+        let rules = PlanRules {
+            awaits_catalogs: self.catalogs_differ_since.is_some_and(|since| now < since + PATIENCE),
+            // Until then, the map would count seats that are about to move.
+            may_recall: !self.listings.is_under_way() && !self.members.values().any(is_recalling),
+            rotation,
+        };
+        plan(map, &candidates(&self.members, now, self.gathered_at), rules)
     }
 }
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
-    pub(super) fn take_report(&mut self, Report { node, epoch, returned, releases, demand }: Report) {
+    pub(super) fn take_report(&mut self, report: Report) {
+        let Report { node, status, age, returned, releases, recalled } = report;
+        let Some(identity) = self.placer_identity() else { return };
         self.note_releases(releases);
         let now = self.env.now();
-        let placer = &mut self.placer;
-        placer.note(&node, &returned, false);
-        if let Some(demand) = demand {
-            let known = placer.clients.get(&node);
-            let open = known.and_then(|client| client.offer.as_ref());
-            if open.is_none_or(|(offer, at)| offer.number == demand.offer || now.since(*at) >= OFFER_ARRIVES_WITHIN) {
-                let waits_since = known.filter(|client| client.waits()).map_or(now, |client| client.waits_since);
-                placer.clients.insert(node.clone(), Client { demand, reported: now, waits_since, offer: None });
+        let Some(placer) = &mut self.placer else { return };
+        placer.note(&node, &recalled, SeatState::Recalled);
+        placer.note(&node, &returned, SeatState::Free);
+        let own_catalog = self.catalog.as_ref();
+        let wants_catalog = status.catalog.is_some_and(|digest| placer.requests_catalog(digest, own_catalog, now));
+
+        if placer.members.get(&node).is_none_or(|member| member.status.token != status.token) {
+            let joined_at = now.earlier_by(age);
+            if now < placer.gathered_at {
+                placer.gathered_at = (joined_at + WAIT_AFTER_JOIN).min(placer.gathered_by).max(placer.gathered_at);
             }
+            placer.members.insert(node.clone(), Member::new(joined_at));
         }
-        let fails = placer.failures >= FAILURES_MAX && placer.listed.is_some_and(|(_, next)| now < next + PAUSE.1);
-        let is_ready = !fails && self.reaches_store() && self.version() >= epoch;
-        let answer = Offer { placer: self.fleet.node().to_owned(), is_ready, ..Offer::default() };
-        self.send_to(&node, Message::Offer(answer));
-        self.place();
+        let Some(member) = placer.members.get_mut(&node) else { return };
+        let is_news = member.status != status || !member.is_live() || !returned.is_empty();
+        member.hear(status, now);
+        if is_news {
+            placer.plan_by(now + PLAN_DELAY);
+        }
+        self.send_to(&node, Message::Receipt(Receipt { placer: identity, wants_catalog }));
     }
 
-    /// Drops demands and offers that their nodes have not confirmed, and serves the others.
+    pub(super) fn take_catalog_part(&mut self, part: CatalogPart) {
+        let Some(placer) = &mut self.placer else { return };
+        let digest = part.digest;
+        if let Some(catalog) = placer.requested.get_mut(&digest).and_then(|requested| requested.parts.add(part)) {
+            placer.requested.remove(&digest);
+            placer.catalogs.insert(digest, catalog);
+            placer.plan_by(self.env.now() + PLAN_DELAY);
+        }
+    }
+
+    /// Repeats the orders that seem lost, and takes those of silent nodes back.
     pub(super) fn tick_placer(&mut self) {
-        let now = self.env.now();
-        let ttl = self.fleet.lease_ttl();
-        let is_silent = |client: &Client| now.since(client.reported) > WAIT_MAX + PAUSE.0;
-        for client in self.placer.clients.values_mut() {
-            client.offer.take_if(|(_, at)| now.since(*at) > ttl);
-            if is_silent(client) {
-                client.demand.room.clear();
+        let Some(placer) = &mut self.placer else { return };
+        let newest_join = placer.members.values().map(|member| member.joined_at).max();
+        let mut abandoned = Vec::new();
+        let mut repeated = Vec::new();
+        let mut unheard = Vec::new();
+        for (id, member) in &mut placer.members {
+            abandoned.extend(member.tick().map(|order| (id.clone(), order)));
+            if let Some(open) = member.unconfirmed_order().filter(|open| open.is_overdue()) {
+                repeated.push((id.clone(), open.order.clone()));
+            }
+            // The newest node is on probation until these have shown that they live.
+            let is_unheard = member.is_new_taker() && Some(member.heard_at) < newest_join;
+            let lacks_catalog = member.status.catalog.is_some_and(|digest| !placer.catalogs.contains_key(&digest));
+            if (is_unheard || lacks_catalog) && member.is_live() && member.order.is_none() {
+                unheard.push(id.clone());
             }
         }
-        if !self.placer.clients.values().any(Client::waits) && self.placer.failures == 0 {
-            self.placer.listings = 0;
+        for (node, order) in abandoned {
+            placer.note(&node, &order.offer, SeatState::Free);
         }
-        if self.placer.map.is_some()
-            && self.placer.clients.values().all(is_silent)
-            && self.placer_id() != self.fleet.node()
-        {
-            self.placer.forget();
+        for (node, order) in repeated {
+            self.send_to(&node, Message::Order(order));
         }
         self.place();
+        for node in unheard {
+            self.send_order(&node, Order::default());
+        }
     }
 
-    /// Offers free seats to the nodes that wait, and starts a listing if one is due.
+    /// Gives the orders that are due, and starts a listing if the map is in doubt.
     pub(super) fn place(&mut self) {
-        let waiting = self.placer.clients.iter().filter(|(_, client)| client.waits());
-        let waiting: Vec<String> = waiting.map(|(node, _)| node.clone()).collect();
-        if waiting.is_empty() {
+        let now = self.env.now();
+        self.list_seats_if_due();
+        let Some(placer) = &mut self.placer else { return };
+        if now < placer.gathered_at {
+            let first_listing_at = Some(placer.listings.next_at).filter(|at| now < *at);
+            placer.plan_at = Some(first_listing_at.unwrap_or(placer.gathered_at).min(placer.gathered_at));
             return;
         }
-        if self.is_listing_due() {
-            self.list_seats();
-        }
+        placer.plan_at = None;
         // The replies that free seats also show the clock. The nodes that claim may not have seen it yet.
-        if self.fleet.seats_may_expire_early() {
+        if self.fleet.seats_may_expire_early() || placer.listings.is_worth_waiting_for(now) {
             return;
         }
-        // A wrong map costs refused claims. That is better than no claims during a slow listing.
-        if self.placer.listing.as_ref().is_none_or(|listing| self.env.now().since(listing.began) >= PAUSE.0) {
-            waiting.iter().for_each(|node| self.offer(node));
+        for (node, order) in placer.orders(now, self.options.rotation) {
+            self.send_order(&node, order);
         }
     }
 
-    fn offer(&mut self, node: &str) {
-        let Placer { map: Some(map), clients, .. } = &mut self.placer else { return };
-        let Some(client) = clients.get_mut(node) else { return };
-        let env = &self.env;
-        let seats = map.choose(node, &client.demand, &self.nodes);
-        if seats.is_empty() {
-            return;
-        }
-        let offer = Offer {
-            placer: self.fleet.node().to_owned(),
-            number: env.random(),
-            seats,
-            is_ready: true,
-            ..Offer::default()
-        };
-        client.demand.room = Vec::new();
-        client.offer = Some((offer.clone(), env.now()));
-        self.placer.note(node, &offer.seats, true);
-        let releases = self.pass_on_releases(&offer.seats);
-        self.send_to(node, Message::Offer(Offer { releases, ..offer }));
+    /// Sends an order, unless the node works on one.
+    fn send_order(&mut self, node: &str, mut order: Order) {
+        order.number = self.env.random();
+        order.releases = self.pass_on_releases(&order.offer);
+        let Some(placer) = &mut self.placer else { return };
+        let Some(member) = placer.members.get_mut(node).filter(|member| member.order.is_none()) else { return };
+        member.begin_order(order.clone());
+        placer.note(node, &order.offer, SeatState::Held);
+        self.send_to(node, Message::Order(order));
     }
-
-    fn is_listing_due(&self) -> bool {
-        let now = self.env.now();
-        let placer = &self.placer;
-        if placer.listing.is_some() || placer.listed.is_some_and(|(_, next)| now < next) {
-            return false;
-        }
-        let (Some(map), Some((listed, _))) = (&placer.map, placer.listed) else { return true };
-        // A claim was refused, a lease was lost, or a process that is no live node holds a seat.
-        let is_contradicted = map.counts().into_iter().any(|(node, held)| match placer.clients.get(node) {
-            Some(client) => client.offer.is_none() && client.demand.held < held,
-            None => held > 0 && !self.nodes.contains_key(node),
-        });
-        let starves = |client: &Client| client.waits() && now.since(client.waits_since) >= WAIT_MAX;
-        is_contradicted || now >= listed + placer.pause(WAIT_MAX, PAUSE.1) && placer.clients.values().any(starves)
-    }
-
-    fn list_seats(&mut self) {
-        let Some(groups) = self.groups.clone() else { return };
-        let mut changes = Vec::new();
-        for (node, client) in &self.placer.clients {
-            let offered = client.offer.iter().flat_map(|(offer, _)| &offer.seats);
-            changes.extend(offered.map(|seat| (seat.clone(), Place { node: node.clone(), is_held: true })));
-        }
-        self.placer.listing = Some(Listing { began: self.env.now(), changes });
-        let fleet = self.fleet.clone();
-        let unhinted = self.placer.map.is_none().then_some(groups);
-        self.background
-            .push(Box::pin(async move { BackgroundResult::Seats(read_places(&fleet, unhinted.as_deref()).await) }));
-    }
-
-    pub(super) fn found_seats(&mut self, listed: Result<HashMap<String, Place>, Error>) {
-        let now = self.env.now();
-        let placer = &mut self.placer;
-        let (Some(Listing { began, changes }), Some(groups)) = (placer.listing.take(), &self.groups) else { return };
-        placer.listings += 1;
-        let mut pause = placer.pause(PAUSE.0, SWEEP_EVERY).max((now.since(began) * PAUSE_FACTOR).min(SWEEP_EVERY));
-        match listed {
-            Ok(listed) => {
-                let mut places = placer.map.take().map(Map::into_places).unwrap_or_default();
-                places.values_mut().for_each(|place| place.is_held = false);
-                places.extend(listed);
-                // Their counts are older than the listing, and they may have got seats from another placer.
-                placer.clients.retain(|_, client| client.waits() || client.offer.is_some() || client.reported >= began);
-                placer.map = Some(Map::new(groups.clone(), places));
-                placer.failures = 0;
-                changes.into_iter().for_each(|(seat, place)| placer.note(&place.node, &[seat], place.is_held));
-            }
-            Err(error) => {
-                tracing::debug!(%error, "seat_sweep_skipped");
-                placer.failures += 1;
-                pause *= 1 + placer.failures.min(FAILURES_MAX);
-            }
-        }
-        placer.listed = Some((now, now + pause));
-        self.place();
-    }
-}
-
-/// Lists the held seats. Also reads the hints of the other seats of `unhinted`.
-async fn read_places<S: Store>(
-    fleet: &Coordination<S>,
-    unhinted: Option<&Groups>,
-) -> Result<HashMap<String, Place>, Error> {
-    let place_of = |lease: LeaseView| {
-        let seat = lease.resource.name().strip_prefix("seat:")?.to_owned();
-        Some((seat, Place { node: node_of(&lease.owner).to_owned(), is_held: true }))
-    };
-    let mut places: HashMap<_, _> = fleet.list("seat").await?.into_iter().filter_map(place_of).collect();
-    let Some(groups) = unhinted else { return Ok(places) };
-    let seats = Vec::from_iter(groups.catalog.seats().map(|(seat, _)| seat));
-    if seats.iter().all(|seat| places.contains_key(*seat)) {
-        return Ok(places);
-    }
-    match fleet.0.leases.hints(&seats).await {
-        Ok(hints) => {
-            for (seat, node) in hints {
-                places.entry(seat.to_owned()).or_insert(Place { node, is_held: false });
-            }
-        }
-        // Without hints the seats may go to other nodes than before.
-        Err(error) => tracing::debug!(%error, "placement_hints_unread"),
-    }
-    Ok(places)
 }

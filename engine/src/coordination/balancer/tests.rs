@@ -1,16 +1,16 @@
-//! A fleet whose nodes plan one after the other, through joins, failures, withdrawals and changes of the company.
+//! The placer's plans for a fleet, through joins, failures, withdrawals and changes of the company.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use coordproto::company::Placement;
-use coordproto::placement::{Node, Obstacle, SEATS, obstacle, unplaceable};
+use coordproto::placement::{Node, Obstacle, SEATS, obstacle};
 use proptest::prelude::*;
 
-use super::Catalog;
-use super::map::{Map, Place};
-use super::messages::Demand;
-use super::share::Groups;
+use super::catalog::{Catalog, OwnCatalog};
+use super::map::{Catalogs, Place, SeatMap, SeatState};
+use super::messages::{NodeStatus, batches};
+use super::plan::{Candidate, PlanRules, Standing, plan};
 
 const NODES: usize = 5;
 
@@ -21,25 +21,13 @@ const PASSES_MAX: usize = 60;
 struct World {
     seats: BTreeMap<String, Placement>,
     nodes: BTreeMap<String, Node>,
+    /// The nodes whose catalog is not `seats`.
+    canaries: BTreeMap<String, BTreeMap<String, Placement>>,
     /// By node, the oldest claim first.
     held: BTreeMap<String, Vec<String>>,
     claims: BTreeMap<String, usize>,
     /// The node that claimed each seat last.
     last_holders: BTreeMap<String, String>,
-}
-
-impl Catalog for BTreeMap<String, Placement> {
-    fn version(&self) -> u64 {
-        1
-    }
-
-    fn placement(&self, seat: &str) -> Option<&Placement> {
-        self.get(seat)
-    }
-
-    fn seats(&self) -> Box<dyn Iterator<Item = (&str, &Placement)> + Send + '_> {
-        Box::new(self.iter().map(|(seat, placement)| (seat.as_str(), placement)))
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -49,6 +37,8 @@ enum Step {
     End(usize),
     Withdraw(usize, bool),
     Company(BTreeMap<String, Placement>),
+    /// A node gets a catalog of its own, with this range of seats that have no placement.
+    Canary(usize, usize, usize),
     Pass,
 }
 
@@ -101,40 +91,63 @@ impl World {
         self.held.remove(&id(number));
     }
 
+    fn catalog_of(&self, id: &str) -> &BTreeMap<String, Placement> {
+        self.canaries.get(id).unwrap_or(&self.seats)
+    }
+
+    /// Why a node may not hold a seat. `Err` if its catalog lacks the seat.
+    fn obstacle(&self, id: &str, seat: &str) -> Result<Option<Obstacle>, ()> {
+        Ok(obstacle(self.catalog_of(id).get(seat).ok_or(())?, id, &self.nodes[id]))
+    }
+
     /// What the placer knows after a listing.
-    fn map(&self, groups: &Arc<Groups>) -> Map {
+    fn map(&self, catalogs: Catalogs) -> SeatMap {
         let mut places = HashMap::new();
         for (seat, node) in &self.last_holders {
             let is_held = self.held.get(node).is_some_and(|held| held.contains(seat));
-            places.insert(seat.clone(), Place { node: node.clone(), is_held });
+            let state = if is_held { SeatState::Held } else { SeatState::Free };
+            places.insert(seat.clone(), Place { node: node.clone(), state });
         }
-        Map::new(groups.clone(), places)
+        SeatMap::new(catalogs, places)
     }
 
-    /// Each node plans once, and claims what the placer offers. Returns whether a seat moved.
+    /// The placer plans once, and each node follows its order. Returns whether a seat moved.
     fn pass(&mut self) -> bool {
-        let groups = Groups::of(Arc::new(self.seats.clone()));
-        let mut moved = false;
-        for id in self.nodes.keys().cloned().collect::<Vec<_>>() {
-            let held = self.held.get(&id).cloned().unwrap_or_default();
-            let own: Vec<&str> = held.iter().map(String::as_str).collect();
-            let plan = groups.plan(&self.nodes, &id, &own);
-            let room: usize = plan.room.iter().map(|(_, room)| room).sum();
-            let demand = Demand { room: plan.room, ..Demand::default() };
-            let offered = self.map(&groups).choose(&id, &demand, &self.nodes);
-            assert!(offered.len() <= room);
-
-            let gone: BTreeSet<&String> = plan.leave.iter().chain(plan.surplus.iter().take(2)).collect();
-            let mut next: Vec<String> = held.iter().filter(|seat| !gone.contains(seat)).cloned().collect();
-            next.extend(offered.iter().cloned());
-            moved |= next != held;
-            for seat in offered {
+        let before = self.held.clone();
+        let mut catalogs = Catalogs::default();
+        let mut statuses = BTreeMap::new();
+        for (id, node) in &self.nodes {
+            let mut held = self.held.remove(id).unwrap_or_default();
+            held.retain(|seat| matches!(self.obstacle(id, seat), Ok(None | Some(Obstacle::Withdrawn))));
+            self.held.insert(id.clone(), held);
+            let OwnCatalog { seats, digest } = OwnCatalog::new(Arc::new(self.catalog_of(id).clone()));
+            if !node.withdrawn {
+                catalogs.by_digest.insert(digest, seats);
+            }
+            let status =
+                NodeStatus { about: node.clone(), catalog: Some(digest), recalls_left: 2, ..NodeStatus::default() };
+            statuses.insert(id.clone(), status);
+        }
+        let candidates = Vec::from_iter(statuses.iter().map(|(id, status)| {
+            let standing = if status.about.withdrawn { Standing::Idle } else { Standing::Taking };
+            Candidate { id, status, standing, is_fresh: true, is_busy: false }
+        }));
+        for (id, order) in
+            plan(&self.map(catalogs), &candidates, PlanRules { may_recall: true, ..PlanRules::default() })
+        {
+            let held = self.held.get_mut(&id).unwrap();
+            for recall in order.recalls {
+                for _ in 0..recall.count {
+                    held.remove(held.iter().rposition(|seat| recall.among.contains(seat)).unwrap());
+                }
+            }
+            for seat in order.offer {
+                held.push(seat.clone());
                 self.last_holders.insert(seat.clone(), id.clone());
                 *self.claims.entry(seat).or_default() += 1;
             }
-            self.held.insert(id, next);
         }
-        moved
+        self.held.iter().any(|(id, held)| before.get(id).map_or(!held.is_empty(), |before| before != held))
     }
 
     fn settle(&mut self) {
@@ -144,20 +157,45 @@ impl World {
 
     /// Every seat that a node may hold is on exactly one such node.
     fn check(&self) {
-        for (seat, placement) in &self.seats {
+        for seat in self.nodes.keys().flat_map(|id| self.catalog_of(id).keys()) {
             let holders: Vec<&String> =
                 self.held.iter().filter(|(_, held)| held.contains(seat)).map(|(id, _)| id).collect();
-            let may = |id: &String| obstacle(placement, id, &self.nodes[id]);
-            if self.nodes.keys().any(|id| may(id).is_none()) {
-                assert!(holders.len() == 1 && may(holders[0]).is_none(), "{seat} is on {holders:?}");
+            if self.nodes.keys().any(|id| self.obstacle(id, seat) == Ok(None)) {
+                assert!(holders.len() == 1 && self.obstacle(holders[0], seat) == Ok(None), "{seat} is on {holders:?}");
             } else {
-                assert!(holders.iter().all(|id| may(id) == Some(Obstacle::Withdrawn)), "{seat} is on {holders:?}");
                 assert!(holders.len() <= 1, "{seat} is on {holders:?}");
-                assert!(unplaceable(self.seats.seats(), &self.nodes).any(|(named, _)| named == seat));
             }
         }
-        assert!(self.held.values().flatten().all(|seat| self.seats.contains_key(seat)));
     }
+
+    /// Those nodes that may hold the seats of a placement hold equally many, give or take one.
+    fn check_evenness(&self) {
+        for placement in self.seats.values() {
+            let eligible = self.nodes.iter().filter(|(id, node)| obstacle(placement, id, node).is_none());
+            let count = |id: &String| self.held[id].iter().filter(|seat| self.seats[*seat] == *placement).count();
+            let counts = Vec::from_iter(eligible.map(|(id, _)| count(id)));
+            assert!(counts.iter().all(|count| counts.iter().all(|other| *count <= other + 1)), "{:?}", self.held);
+        }
+    }
+
+    fn take(&mut self, step: Step) {
+        match step {
+            Step::Start(number) => self.start(number),
+            Step::End(number) => self.end(number),
+            Step::Withdraw(number, withdrawn) => {
+                if let Some(node) = self.nodes.get_mut(&id(number)) {
+                    node.withdrawn = withdrawn;
+                }
+            }
+            Step::Company(seats) => self.seats = seats,
+            Step::Canary(number, from, to) => drop(self.canaries.insert(id(number), anywhere(from..to))),
+            Step::Pass => drop(self.pass()),
+        }
+    }
+}
+
+fn anywhere(numbers: std::ops::Range<usize>) -> BTreeMap<String, Placement> {
+    numbers.map(|at| (format!("s{at}"), Placement::default())).collect()
 }
 
 proptest! {
@@ -169,46 +207,55 @@ proptest! {
     ) {
         let mut world = World { seats, ..World::default() };
         for step in steps {
-            match step {
-                Step::Start(number) => world.start(number),
-                Step::End(number) => world.end(number),
-                Step::Withdraw(number, withdrawn) => {
-                    if let Some(node) = world.nodes.get_mut(&id(number)) {
-                        node.withdrawn = withdrawn;
-                    }
-                }
-                Step::Company(seats) => world.seats = seats,
-                Step::Pass => {
-                    world.pass();
-                }
-            }
+            world.take(step);
+        }
+        world.settle();
+        world.check();
+        world.check_evenness();
+    }
+
+    #[test]
+    fn every_seat_that_a_node_names_has_a_holder_although_the_catalogs_differ(
+        steps in prop::collection::vec(prop_oneof![
+            step().prop_filter("one company", |step| !matches!(step, Step::Company(_))),
+            (0..NODES, 0..12_usize, 0..30_usize).prop_map(|(number, from, to)| Step::Canary(number, from, to)),
+        ], 0..40)
+    ) {
+        let mut world = World { seats: anywhere(0..20), ..World::default() };
+        for step in steps {
+            world.take(step);
         }
         world.settle();
         world.check();
     }
 
     #[test]
-    fn rolling_restart_moves_each_seat_at_most_twice(seats in company(), nodes in 1..=NODES) {
-        let mut world = World { seats, ..World::default() };
-        for number in 0..nodes {
+    fn join_moves_seats_only_to_the_newcomer(seats in 0..60_usize, order in Just(Vec::from_iter(0..NODES)).prop_shuffle()) {
+        let mut world = World { seats: anywhere(0..seats), ..World::default() };
+        for (joined, number) in order.into_iter().enumerate() {
+            world.claims.clear();
             world.start(number);
-            world.pass();
+            world.settle();
+            prop_assert_eq!(world.claims.values().sum::<usize>(), world.held[&id(number)].len());
+            prop_assert_eq!(world.held[&id(number)].len(), seats / (joined + 1));
         }
+    }
+
+    #[test]
+    fn restart_moves_only_the_seats_of_its_node_and_as_many_back(seats in company(), nodes in 1..=NODES) {
+        let mut world = World { seats, ..World::default() };
+        (0..nodes).for_each(|number| world.start(number));
         world.settle();
-        let before = world.held.clone();
-        world.claims.clear();
         for number in 0..nodes {
+            world.claims.clear();
+            let before = world.held[&id(number)].len();
             world.end(number);
             world.settle();
             world.start(number);
             world.settle();
+            prop_assert!(world.claims.values().sum::<usize>() <= 2 * before, "{:?}", world.claims);
         }
         world.check();
-        prop_assert!(world.claims.values().all(|claims| *claims <= 2), "{:?}", world.claims);
-        let sorted = |held: &BTreeMap<String, Vec<String>>| -> Vec<BTreeSet<String>> {
-            held.values().map(|seats| seats.iter().cloned().collect()).collect()
-        };
-        prop_assert_eq!(sorted(&before), sorted(&world.held));
     }
 }
 
@@ -220,6 +267,27 @@ fn free_seats_go_to_their_last_holders_and_each_to_one_node() {
     world.start(0);
     world.start(1);
     world.pass();
-    assert_eq!(world.held["n0"], ["s6", "s1", "s2", "s3"]);
-    assert_eq!(world.held["n1"], ["s0", "s4", "s5", "s7"]);
+    assert_eq!(world.held["n0"], ["s6", "s1", "s3", "s5"]);
+    assert_eq!(world.held["n1"], ["s0", "s2", "s4", "s7"]);
+}
+
+#[test]
+fn older_company_gets_only_the_seats_that_the_newest_places_alike() {
+    let mut newest = anywhere(1..3);
+    newest.insert("s2".to_owned(), labelled("gpu", "yes"));
+    let by_digest =
+        [(1, anywhere(0..3)), (2, newest)].map(|(digest, seats)| (digest, Arc::new(seats) as Arc<dyn Catalog>));
+    let map = SeatMap::new(Catalogs { by_digest: by_digest.into(), newest: Some(2) }, HashMap::new());
+    let status = NodeStatus { about: node(0), catalog: Some(1), ..NodeStatus::default() };
+    let behind = Candidate { id: "n0", status: &status, standing: Standing::Taking, is_fresh: true, is_busy: false };
+    assert_eq!(plan(&map, &[behind], PlanRules::default())["n0"].offer, ["s1"]);
+}
+
+#[test]
+fn lists_of_long_names_are_split_by_their_bytes() {
+    let sizes =
+        |length: usize| Vec::from_iter(batches(vec!["x".repeat(length); 1_100], |name| name).iter().map(Vec::len));
+    assert_eq!(sizes(4), [1_024, 76]);
+    assert_eq!(sizes(512)[..2], [128, 128]);
+    assert_eq!(sizes(512).iter().sum::<usize>(), 1_100);
 }

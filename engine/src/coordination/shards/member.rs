@@ -5,12 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::placement::SEATS;
-use coordproto::presence::Presence;
-use tokio::sync::{mpsc, watch};
+use coordproto::placement::{Node, SEATS};
+use coordproto::record::hints::seat_hash;
+use serde_json::Value;
+use tokio::sync::watch;
 
 use super::ShardNames;
-use super::shard::{Grants, Shard};
+use super::shard::Grants;
 use crate::coordination::balancer::{self, Balancer};
 use crate::coordination::keeper::Lease;
 use crate::coordination::{Acquire, Coordination};
@@ -29,8 +30,6 @@ enum Membership {
     /// The process has had no presence yet.
     Joining,
     Joined,
-    /// It gives its shards back.
-    Leaving,
     Left,
 }
 
@@ -39,9 +38,10 @@ pub(super) async fn run<S: Store>(
     name: String,
     group: Coordination<S>,
     mut names: watch::Receiver<Arc<ShardNames>>,
-    to_program: mpsc::UnboundedSender<Shard>,
+    grants: Grants,
 ) {
     let membership = watch::Sender::new(Membership::Joining);
+    let rotation = u64::from(seat_hash(&name));
     let presence = tasks::spawn(Box::pin(stay_present(name, group.clone(), membership.clone())));
     // A process without a presence may share its name with another, and would take that one's messages for its own.
     let has_joined = tokio::select! {
@@ -49,12 +49,14 @@ pub(super) async fn run<S: Store>(
         () = async { while names.changed().await.is_ok() {} } => false,
     };
     if has_joined {
-        let options = balancer::Options { about: about(false).placement(), recalls_per_sweep: usize::MAX };
-        let grants = Grants { env: group.env().clone(), to_program };
+        let about = Node { roles: [SEATS.to_owned()].into(), ..Node::default() };
+        let options = balancer::Options { about, recalls_per_sweep: usize::MAX, rotation };
         let catalog = names.borrow_and_update().clone();
         let mut balancer = Balancer::new(group, options, Some(catalog), grants);
         balancer.set_withdrawn(false);
         loop {
+            let Grants { env, waiting, .. } = &balancer.workload;
+            balancer.set_ready(waiting.is_program_asking(env.now()));
             tokio::select! {
                 _ = balancer.step() => {}
                 changed = names.changed() => match changed {
@@ -63,8 +65,8 @@ pub(super) async fn run<S: Store>(
                 },
             }
         }
-        membership.send_replace(Membership::Leaving);
         balancer.leave();
+        balancer.workload.waiting.clear();
         while !balancer.has_left() {
             balancer.step().await;
         }
@@ -77,14 +79,6 @@ async fn reached(membership: &watch::Sender<Membership>, least: Membership) {
     let _the_sender_lives = membership.subscribe().wait_for(|now| *now >= least).await.map(drop);
 }
 
-/// What a member says about itself.
-fn about(is_leaving: bool) -> Presence {
-    let mut about = Presence::default();
-    about.roles = Some(vec![SEATS.to_owned()]);
-    about.withdrawn = Some(is_leaving);
-    about
-}
-
 /// Keeps the process in the group's list of members, until it has left.
 async fn stay_present<S: Store>(name: String, group: Coordination<S>, membership: watch::Sender<Membership>) {
     let env = group.env();
@@ -94,7 +88,7 @@ async fn stay_present<S: Store>(name: String, group: Coordination<S>, membership
     }
     loop {
         let presence = tokio::select! {
-            presence = announce(&group, &membership) => presence,
+            presence = announce(&group) => presence,
             () = reached(&membership, Membership::Left) => return,
         };
         membership.send_if_modified(|now| {
@@ -104,13 +98,6 @@ async fn stay_present<S: Store>(name: String, group: Coordination<S>, membership
             }
             is_first
         });
-        let show_leaving = async {
-            reached(&membership, Membership::Leaving).await;
-            while presence.describe(about(true).meta()).await.is_err() {
-                env.sleep(RETRY_INTERVAL).await;
-            }
-            std::future::pending::<()>().await;
-        };
         tokio::select! {
             biased;
             () = reached(&membership, Membership::Left) => {
@@ -118,7 +105,6 @@ async fn stay_present<S: Store>(name: String, group: Coordination<S>, membership
                 return;
             }
             () = presence.lost() => tracing::warn!(member = group.node(), "shard_membership_lost"),
-            () = show_leaving => unreachable!("it never ends"),
         }
     }
 }
@@ -142,12 +128,11 @@ async fn await_older_members<S: Store>(name: &str, group: &Coordination<S>) {
     }
 }
 
-async fn announce<S: Store>(group: &Coordination<S>, membership: &watch::Sender<Membership>) -> Lease<S> {
+async fn announce<S: Store>(group: &Coordination<S>) -> Lease<S> {
     let env = group.env();
     let mut warn_at = env.now();
     loop {
-        let is_leaving = *membership.borrow() >= Membership::Leaving;
-        match group.announce(about(is_leaving).meta()).await {
+        match group.announce(Value::Null).await {
             Ok(Acquire::Held(presence)) => return presence,
             // After a crash, the presence of the earlier process has to end first.
             Ok(Acquire::Refused(by)) if env.now() >= warn_at => {

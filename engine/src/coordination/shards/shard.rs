@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 
+use super::waiting::WaitingShards;
 use crate::coordination::balancer::{Ended, Readiness, Recall, Releases, Workload};
 use crate::coordination::keeper::Lease;
 use crate::env::Env;
@@ -20,8 +21,8 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// A shard that this process holds. Move it into the task that works on it, and drop it when that work has stopped.
 ///
-/// Dropping it gives the shard back. If it was not [recalled](Shard::recalled), as after a panic of its worker, it comes out of
-/// [`Shards::next`](super::Shards::next) again after a second, with a higher fencing token.
+/// Dropping it gives the shard back. If it was not [recalled](Shard::recalled), as after a panic of its worker, another
+/// process gets it after a second. Without another one, it comes out of [`Shards::next`](super::Shards::next) again.
 #[must_use = "dropping it gives the shard back"]
 pub struct Shard {
     lease: Handle,
@@ -90,7 +91,8 @@ impl std::fmt::Debug for Shard {
 /// Passes each granted shard to the program.
 pub(super) struct Grants {
     pub(super) env: Env,
-    pub(super) to_program: mpsc::UnboundedSender<Shard>,
+    pub(super) waiting: Arc<WaitingShards>,
+    pub(super) has_granted: watch::Sender<()>,
 }
 
 impl<S: Store> Workload<S> for Grants {
@@ -104,8 +106,12 @@ impl<S: Store> Workload<S> for Grants {
         is_leaving: bool,
     ) -> (Self::Held, BoxFuture<'static, Ended>) {
         let (held, phase) = watch::channel(if is_leaving { ShardPhase::Recalled } else { ShardPhase::Held });
+        let shard = Shard { lease: lease.handle().clone(), env: self.env.clone(), phase };
         // A program that has left takes no shard, and the drop gives it back.
-        let _has_left = self.to_program.send(Shard { lease: lease.handle().clone(), env: self.env.clone(), phase });
+        if !is_leaving {
+            self.waiting.push(shard, self.env.now());
+            self.has_granted.send_replace(());
+        }
         let task = tasks::spawn(keep(self.env.clone(), lease, held.clone(), releases));
         (held, Box::pin(task.join()))
     }
@@ -142,7 +148,8 @@ async fn keep<S: Store>(
     let mut recall = phase.subscribe();
     let _either =
         env.within(env.now() + RESTART_PAUSE, recall.wait_for(|now| *now >= ShardPhase::Recalled)).await.map(drop);
+    let ended = if *phase.borrow() >= ShardPhase::Recalled { Ended::Released } else { Ended::ByItself };
     // On the heap, so that a held shard does not pay for the memory of its release.
     let _is_answered = Box::pin(releases.release(lease)).await;
-    Ended::Released
+    ended
 }

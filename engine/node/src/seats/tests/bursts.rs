@@ -156,7 +156,7 @@ async fn node_lists_again_when_its_free_seats_are_stale() {
     let asked =
         record(&fleet, &n1, 100 * MS, |call| call.bucket.ends_with("_leases") && call.about.starts_with("seat.s"));
     fleet.until("it claims", SWEEP, || !asked.lock().is_empty()).await;
-    let Ok(engine::Acquire::Held(_taken)) = other.acquire("seat:s499", TTL).await else { panic!("it is free") };
+    let Ok(engine::Acquire::Held(_taken)) = other.acquire("seat:s998", TTL).await else { panic!("it is free") };
     fleet.shared(&[("n1", 499), ("n2", 500)], SWEEP).await;
     asked.lock().clear();
     fleet.env.sleep(Duration::from_secs(10)).await;

@@ -19,8 +19,17 @@ async fn unheard(fleet: &Fleet, seats: usize) -> (Coordination<Buckets<Memory>>,
     (node, presence, held)
 }
 
+/// Starts `n1`, and waits until it is the placer. It has not listed the seats yet.
+async fn start_placer(fleet: &Fleet, runtime: &Runtime) -> Node {
+    let observer = fleet.join("observer").await;
+    let mut announcements = observer.broadcast().listen(engine::coordination::balancer::SUBJECT).await.unwrap();
+    let node = fleet.start_with("n1", runtime).await;
+    announcements.next().await.unwrap();
+    node
+}
+
 #[tokio::test(start_paused = true)]
-async fn release_whose_message_is_lost_is_found_by_ever_rarer_listings() {
+async fn release_whose_message_is_lost_is_found_by_rare_listings() {
     let fleet = Fleet::new(20);
     let (_unheard, _presence, mut held) = unheard(&fleet, 11).await;
     let n1 = fleet.start("n1").await;
@@ -36,22 +45,25 @@ async fn release_whose_message_is_lost_is_found_by_ever_rarer_listings() {
 #[tokio::test(start_paused = true)]
 async fn dead_placer_is_passed_over_before_its_presence_ends() {
     let fleet = Fleet::new(30);
-    let (n1, _n2, _n3) = tokio::join!(fleet.start("n1"), fleet.start("n2"), fleet.start("n3"));
+    let n1 = start_placer(&fleet, &fleet.runtime).await;
+    let _others = tokio::join!(fleet.start("n2"), fleet.start("n3"));
     fleet.shared(&THREE, SWEEP).await;
     n1.kill(&fleet);
     fleet.apply(60);
-    fleet.shared(&[("n2", 20), ("n3", 20)], SWEEP).await;
+    fleet.shared(&[("n2", 25), ("n3", 25)], SWEEP).await;
     fleet.shared(&[("n2", 30), ("n3", 30)], TTL + SWEEP).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn placer_with_an_unhearder_company_is_passed_over() {
+async fn placer_with_an_older_company_places_the_new_seats_on_the_others() {
     let (fleet, behind) = (Fleet::new(30), Runtime::default());
     apply(&behind, 30);
-    let _nodes = tokio::join!(fleet.start_with("n1", &behind), fleet.start("n2"), fleet.start("n3"));
+    let _n1 = start_placer(&fleet, &behind).await;
+    let _others = tokio::join!(fleet.start("n2"), fleet.start("n3"));
     fleet.shared(&THREE, SWEEP).await;
     fleet.runtime.publish(company(2, roles(60)));
-    fleet.shared(&[("n1", 10), ("n2", 20), ("n3", 20)], 5 * SWEEP).await;
+    fleet.until("all seats are held", 2 * SWEEP, || fleet.shares().values().sum::<usize>() == 60).await;
+    assert!(fleet.work.nodes().values().skip(30).all(|node| node != "n1"));
     behind.publish(company(2, roles(60)));
     fleet.shared(&[("n1", 20), ("n2", 20), ("n3", 20)], SWEEP).await;
 }
@@ -59,7 +71,8 @@ async fn placer_with_an_unhearder_company_is_passed_over() {
 #[tokio::test(start_paused = true)]
 async fn placer_whose_listings_fail_waits_longer_each_time_and_is_passed_over() {
     let fleet = Fleet::new(20);
-    let (n1, _n2) = tokio::join!(fleet.start("n1"), fleet.start("n2"));
+    let n1 = start_placer(&fleet, &fleet.runtime).await;
+    let _n2 = fleet.start("n2").await;
     let (env, times) = (fleet.env.clone(), Arc::<Mutex<Vec<engine::env::Instant>>>::default());
     let seen = times.clone();
     n1.store.choose(move |call| {
@@ -73,7 +86,7 @@ async fn placer_whose_listings_fail_waits_longer_each_time_and_is_passed_over() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn unknown_claim_keeps_the_rest_of_its_offer_and_causes_no_listing() {
+async fn unknown_claim_returns_the_rest_of_its_offer_and_causes_no_listing() {
     let fleet = Fleet::new(300);
     let n1 = fleet.start("n1").await;
     let mut writes = 0;

@@ -34,10 +34,13 @@ async fn restricted_user_upgrades_the_store_and_hands_shards_over_without_a_refu
     // Only the members' messages can move a shard before the end of this TTL.
     let join = async |store: &engine::Coordination| store.shards(GROUP, SHARDS).ttl(SOON * 10).await.unwrap();
     let leaving = program::Member::holding_all(join(&first).await).await;
-    let staying = join(&second).await;
-    env.within(env.now() + SOON, leaving.first_recall()).await.expect("the placer hears of the second member");
-    let before = leaving.leave().await;
-    let after = program::Member::holding_all(staying).await.leave().await;
+    let staying = program::Member::holding_all(join(&second).await);
+    let leave = async {
+        env.within(env.now() + SOON, leaving.first_recall()).await.expect("the placer hears of the second member");
+        leaving.leave().await
+    };
+    let (before, staying) = tokio::join!(leave, staying);
+    let after = staying.leave().await;
 
     program::assert_all_above(&after, &before);
     assert_eq!(program::charge(&second, 7).await, 7);

@@ -1,0 +1,134 @@
+//! The nodes that report to a placer: which of them live, and which get seats.
+//!
+//! A presence outlasts its process by a TTL, so only a report shows that a node lives. Uses `plan`. Rules:
+//! `docs/internals/shards.md`. Tests: `engine/tests/engine/shards/faults.rs`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::messages::{NodeStatus, Order};
+use super::plan::{Candidate, Standing};
+use crate::env::Instant;
+
+/// After this many ticks without a report, a node is silent. It reports in each sweep, and again in each tick without a
+/// receipt. Ticks leave out the time in which the placer stalled.
+const SILENT_TICKS: u32 = 8;
+
+/// After this many ticks without a report about its order, a node is silent. It reports in each tick while it claims.
+const ORDER_SILENT_TICKS: u32 = 4;
+
+/// For how long a report shows that its node asks now.
+const FRESH_TIME: Duration = Duration::from_secs(1);
+
+/// How long free seats wait for a node that will probably ask.
+pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A node that reports to this placer.
+pub(super) struct Member {
+    pub(super) status: NodeStatus,
+    /// When its presence began.
+    pub(super) joined_at: Instant,
+    pub(super) heard_at: Instant,
+    silent_ticks: u32,
+    /// When it last stopped to ask for seats.
+    stopped_asking_at: Option<Instant>,
+    pub(super) order: Option<OpenOrder>,
+}
+
+/// An order that its node has not finished.
+pub(super) struct OpenOrder {
+    pub(super) order: Order,
+    silent_ticks: u32,
+}
+
+impl Member {
+    pub(super) fn new(joined_at: Instant) -> Member {
+        Member {
+            status: NodeStatus::default(),
+            joined_at,
+            heard_at: joined_at,
+            silent_ticks: 0,
+            stopped_asking_at: None,
+            order: None,
+        }
+    }
+
+    pub(super) fn hear(&mut self, status: NodeStatus, now: Instant) {
+        if self.status.asks && !status.asks {
+            self.stopped_asking_at = Some(now);
+        }
+        if let Some(open) = self.order.as_mut().filter(|open| open.order.number == status.order) {
+            open.silent_ticks = 0;
+            if !status.is_claiming {
+                self.order = None;
+            }
+        }
+        self.status = status;
+        self.heard_at = now;
+        self.silent_ticks = 0;
+    }
+
+    pub(super) fn begin_order(&mut self, order: Order) {
+        self.order = Some(OpenOrder { order, silent_ticks: 0 });
+    }
+
+    /// The order that the node has not confirmed.
+    pub(super) fn unconfirmed_order(&self) -> Option<&OpenOrder> {
+        self.order.as_ref().filter(|open| open.order.number != self.status.order)
+    }
+
+    /// Returns the node's order if the node has just become silent.
+    pub(super) fn tick(&mut self) -> Option<Order> {
+        self.silent_ticks = self.silent_ticks.saturating_add(1);
+        let open = self.order.as_mut()?;
+        open.silent_ticks += 1;
+        if open.silent_ticks <= ORDER_SILENT_TICKS {
+            return None;
+        }
+        self.silent_ticks = SILENT_TICKS + 1;
+        self.order.take().map(|open| open.order)
+    }
+
+    pub(super) fn is_live(&self) -> bool {
+        self.silent_ticks <= SILENT_TICKS
+    }
+
+    /// Whether its silence would look like a crash loop: it has asked for seats, is new, and has not left.
+    pub(super) fn is_new_taker(&self) -> bool {
+        let has_asked = self.status.asks || self.stopped_asking_at.is_some();
+        has_asked && self.status.is_newcomer && !self.status.about.withdrawn
+    }
+
+    fn standing(&self, now: Instant, gathered_at: Instant, new_takers_heard_at: Option<Instant>) -> Standing {
+        let follows_silent_taker = new_takers_heard_at.is_some_and(|heard_at| heard_at < self.joined_at);
+        let is_on_probation = self.status.is_newcomer && follows_silent_taker;
+        if self.status.asks {
+            return if is_on_probation { Standing::OnProbation } else { Standing::Taking };
+        }
+        // A later newcomer is not expected. Otherwise a crash loop would delay every move.
+        let started_with_placer = (self.joined_at <= gathered_at).then_some(gathered_at);
+        let is_expected = self.stopped_asking_at.or(started_with_placer).is_some_and(|since| now < since + PATIENCE);
+        if is_expected && !is_on_probation { Standing::Expected } else { Standing::Idle }
+    }
+}
+
+impl OpenOrder {
+    /// Whether a whole tick has passed since it was sent.
+    pub(super) fn is_overdue(&self) -> bool {
+        self.silent_ticks > 1
+    }
+}
+
+/// The live nodes, in the order of their ids. The placer has waited for nodes until `gathered_at`.
+pub(super) fn candidates(members: &BTreeMap<String, Member>, now: Instant, gathered_at: Instant) -> Vec<Candidate<'_>> {
+    let new_takers_heard_at = members.values().filter(|it| it.is_new_taker()).map(|it| it.heard_at).min();
+    let live = members.iter().filter(|(_, member)| member.is_live());
+    live.map(|(id, member)| Candidate {
+        id,
+        status: &member.status,
+        standing: member.standing(now, gathered_at, new_takers_heard_at),
+        is_fresh: now.since(member.heard_at) <= FRESH_TIME,
+        is_busy: member.order.is_some(),
+    })
+    .collect()
+}

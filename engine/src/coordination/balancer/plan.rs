@@ -1,0 +1,252 @@
+//! Decides which node gets each free seat, and which nodes give seats up. It uses neither the store nor a clock.
+//!
+//! The seats of one placement are shared evenly, as far as the nodes' catalogs allow. A seat that is recalled, or held by a
+//! node without a share, counts as one that will be free. So no other seat is recalled in its place.
+//!
+//! Uses `map` and [`coordproto::placement::shares`]. Rules: `docs/internals/shards.md`. Tests: `tests.rs`.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+
+use coordproto::company::Placement;
+use coordproto::placement::{Load, obstacle, shares};
+
+use super::map::{SeatClass, SeatMap};
+use super::messages::{ListSize, NodeStatus, Order, RecallOrder};
+
+/// A live node, as the placer judges it.
+pub(super) struct Candidate<'a> {
+    pub(super) id: &'a str,
+    pub(super) status: &'a NodeStatus,
+    pub(super) standing: Standing,
+    /// Whether it has reported just now. Seats are recalled only for such a node.
+    pub(super) is_fresh: bool,
+    /// Whether it works on an order, and gets no other yet.
+    pub(super) is_busy: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    /// It has a share, and claims what it is offered.
+    Taking,
+    /// It will probably ask within seconds, so its share of the free seats waits for it.
+    Expected,
+    /// It asks, but may be part of a crash loop. It gets only seats that no other node may hold.
+    OnProbation,
+    /// It gets no seats.
+    Idle,
+}
+
+/// What a plan depends on beside the map and the nodes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PlanRules {
+    /// Whether seats stay as they are unless every catalog names them.
+    pub(super) awaits_catalogs: bool,
+    pub(super) may_recall: bool,
+    /// Where the nodes begin that get a share's remainder, among nodes that are otherwise equal.
+    pub(super) rotation: u64,
+}
+
+/// The orders, by node.
+pub(super) fn plan(map: &SeatMap, candidates: &[Candidate<'_>], rules: PlanRules) -> BTreeMap<String, Order> {
+    let mut classes: Vec<_> = map.classes.iter().map(|class| (class, sharers_of(class, candidates))).collect();
+    // Seats with few possible holders go first, and the others even out the loads.
+    classes.sort_by_key(|(_, sharers)| sharers.len());
+
+    let mut planner = Planner::new(map, candidates, rules);
+    for (class, sharers) in classes {
+        let is_disputed = class.catalogs.len() < map.catalogs.by_digest.len();
+        if sharers.is_empty() || is_disputed && rules.awaits_catalogs {
+            continue;
+        }
+        let mut rooms = planner.rooms(class, &sharers);
+        if rules.may_recall {
+            planner.recall(class, &rooms);
+        }
+        planner.offer(class, &mut rooms);
+    }
+    let drafts = planner.drafts.into_iter().filter(|(node, _)| !candidates[*node].is_busy);
+    drafts.map(|(node, draft)| (candidates[node].id.to_owned(), draft.order)).collect()
+}
+
+/// The index of a [`Candidate`].
+type NodeIndex = usize;
+
+/// The nodes that share a class.
+fn sharers_of(class: &SeatClass, candidates: &[Candidate<'_>]) -> Vec<NodeIndex> {
+    let with_standing = |standings: &[Standing]| {
+        let may_hold = |Candidate { id, status, standing, .. }: &Candidate<'_>| {
+            standings.contains(standing)
+                && status.catalog.is_some_and(|digest| class.catalogs.contains(&digest))
+                && obstacle(&class.placement, id, &status.about).is_none()
+        };
+        Vec::from_iter((0..candidates.len()).filter(|node| may_hold(&candidates[*node])))
+    };
+    let trusted = with_standing(&[Standing::Taking, Standing::Expected]);
+    if trusted.is_empty() { with_standing(&[Standing::OnProbation]) } else { trusted }
+}
+
+/// How many seats of a class a node lacks. It is negative above the node's share.
+struct Room {
+    node: NodeIndex,
+    seats: isize,
+}
+
+/// An order, and the sizes of its lists.
+#[derive(Default)]
+struct OrderDraft {
+    order: Order,
+    offered: ListSize,
+    recallable: ListSize,
+    recalls: usize,
+}
+
+struct Planner<'a> {
+    candidates: &'a [Candidate<'a>],
+    index_of: HashMap<&'a str, NodeIndex>,
+    rotation: u64,
+    /// The seats of one placement that a node holds. For the classes that are planned, its share counts instead.
+    loads: HashMap<(&'a Placement, NodeIndex), usize>,
+    /// The sum of each node's shares so far.
+    totals: Vec<usize>,
+    drafts: BTreeMap<NodeIndex, OrderDraft>,
+}
+
+impl<'a> Planner<'a> {
+    fn new(map: &'a SeatMap, candidates: &'a [Candidate<'a>], rules: PlanRules) -> Planner<'a> {
+        let index_of: HashMap<&str, NodeIndex> = candidates.iter().map(|it| it.id).zip(0..).collect();
+        let mut loads = HashMap::new();
+        for class in &map.classes {
+            for (id, seats) in &class.by_node {
+                if let Some(node) = index_of.get(id.as_str()) {
+                    *loads.entry((&class.placement, *node)).or_default() += seats.held.len();
+                }
+            }
+        }
+        let totals = vec![0; candidates.len()];
+        Planner { candidates, index_of, rotation: rules.rotation, loads, totals, drafts: BTreeMap::new() }
+    }
+
+    /// Computes the shares of a class.
+    fn rooms(&mut self, class: &'a SeatClass, sharers: &[NodeIndex]) -> Vec<Room> {
+        let mut sharers = sharers.to_vec();
+        let first = (self.rotation % sharers.len() as u64) as usize;
+        sharers.rotate_left(first);
+        sharers.sort_by_key(|node| self.totals[*node]);
+        let load_of = |node: &NodeIndex| {
+            let held = class.held_by(self.candidates[*node].id);
+            let of_placement = self.loads.get(&(&class.placement, *node)).copied().unwrap_or(0);
+            Load { held, other: of_placement - held }
+        };
+        let loads: Vec<Load> = sharers.iter().map(load_of).collect();
+
+        let mut rooms = Vec::with_capacity(sharers.len());
+        for ((node, share), load) in sharers.into_iter().zip(shares(class.size, &loads)).zip(&loads) {
+            self.loads.insert((&class.placement, node), load.other + share);
+            self.totals[node] += share;
+            rooms.push(Room { node, seats: share.cast_signed() - load.held.cast_signed() });
+        }
+        rooms
+    }
+
+    /// Recalls the seats of withdrawn nodes, and the surplus that the nodes below their share ask for now.
+    fn recall(&mut self, class: &SeatClass, rooms: &[Room]) {
+        let candidates = self.candidates;
+        let is_taking = |room: &&Room| candidates[room.node].standing != Standing::Expected;
+        if rooms.iter().any(|room| is_taking(&room)) {
+            for (id, seats) in &class.by_node {
+                if let Some(node) = self.index_of.get(id.as_str()).filter(|it| candidates[**it].status.about.withdrawn)
+                {
+                    self.recall_from(*node, class, seats.held.len());
+                }
+            }
+        }
+
+        // The seats that no sharer keeps will be free without a recall.
+        let coming: isize = rooms.iter().map(|room| room.seats).sum();
+        // A node that has just dropped or lost a seat would probably do so again.
+        let lacking = rooms.iter().filter(is_taking).filter(|room| room.seats > 0);
+        let lacking: Vec<&Room> = lacking.filter(|room| candidates[room.node].status.resting.is_empty()).collect();
+        if lacking.iter().map(|room| room.seats).sum::<isize>() <= coming {
+            return;
+        }
+        let mut wanted = -coming;
+        for room in lacking {
+            if candidates[room.node].is_fresh {
+                wanted += room.seats;
+            } else {
+                self.drafts.entry(room.node).or_default();
+            }
+        }
+        let mut above: Vec<&Room> = rooms.iter().filter(|room| room.seats < 0).collect();
+        above.sort_by_key(|room| room.seats);
+        for room in above {
+            let count = wanted.min(-room.seats);
+            if count <= 0 {
+                return;
+            }
+            wanted -= count;
+            self.recall_from(room.node, class, count.cast_unsigned());
+        }
+    }
+
+    fn recall_from(&mut self, node: NodeIndex, class: &SeatClass, count: usize) {
+        let Candidate { id, status, .. } = &self.candidates[node];
+        let recalls = self.drafts.get(&node).map_or(0, |draft| draft.recalls);
+        let count = count.min(status.recalls_left - recalls);
+        let Some(seats) = class.by_node.get(*id).filter(|_| count > 0) else { return };
+        let draft = self.drafts.entry(node).or_default();
+        let among: Vec<String> = seats.held.iter().take_while(|seat| draft.recallable.admits(seat)).cloned().collect();
+        let count = count.min(among.len());
+        draft.recalls += count;
+        draft.order.recalls.push(RecallOrder { count, among });
+    }
+
+    /// Gives out the free seats: first to their last holders, and then each to the node that lacks the most.
+    fn offer(&mut self, class: &SeatClass, rooms: &mut [Room]) {
+        if class.by_node.values().all(|seats| seats.free.is_empty()) {
+            return;
+        }
+        let candidates = self.candidates;
+        let resting: BTreeSet<&String> = rooms.iter().flat_map(|room| &candidates[room.node].status.resting).collect();
+        let room_of: HashMap<&str, usize> = rooms.iter().map(|room| candidates[room.node].id).zip(0..).collect();
+
+        let mut spare = Vec::new();
+        for (last_holder, seats) in &class.by_node {
+            for seat in &seats.free {
+                let room = if resting.contains(seat) {
+                    // Another node tries, even above its share.
+                    let has_not_failed = |room: &Room| !candidates[room.node].status.resting.contains(seat);
+                    rooms.iter_mut().max_by_key(|room| (has_not_failed(room), room.seats))
+                } else {
+                    room_of.get(last_holder.as_str()).map(|index| &mut rooms[*index]).filter(|room| room.seats > 0)
+                };
+                match room {
+                    Some(room) => self.offer_to(room, seat),
+                    None => spare.push(seat),
+                }
+            }
+        }
+
+        let mut by_room: BinaryHeap<_> = rooms.iter().zip(0..).map(|(room, at)| (room.seats, Reverse(at))).collect();
+        for seat in spare {
+            let Some(mut largest) = by_room.peek_mut() else { return };
+            let (seats, Reverse(at)) = &mut *largest;
+            *seats -= 1;
+            self.offer_to(&mut rooms[*at], seat);
+        }
+    }
+
+    /// The seat stays free for a later plan if the node cannot take it yet.
+    fn offer_to(&mut self, room: &mut Room, seat: &str) {
+        room.seats -= 1;
+        let candidate = &self.candidates[room.node];
+        if candidate.standing == Standing::Expected || candidate.is_busy {
+            return;
+        }
+        let draft = self.drafts.entry(room.node).or_default();
+        if draft.offered.admits(seat) {
+            draft.order.offer.push(seat.to_owned());
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! The shards that are granted to this process, and wait for its call of [`Shards::next`](super::Shards::next).
+//!
+//! A waiting shard has no worker. So a process asks for shards only from its first call, and while it picks them up.
+//!
+//! Tests: `engine/tests/engine/shards/faults.rs`.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::Shard;
+use crate::env::Instant;
+
+/// How long a granted shard waits for the program. It then goes to another process.
+const PICKUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What the program's handle and the member's task share.
+#[derive(Default)]
+pub(super) struct WaitingShards(Mutex<Waiting>);
+
+#[derive(Default)]
+struct Waiting {
+    /// Each with the time of its grant, the oldest first.
+    shards: VecDeque<(Instant, Shard)>,
+    is_program_asking: bool,
+}
+
+impl WaitingShards {
+    pub(super) fn push(&self, shard: Shard, now: Instant) {
+        self.0.lock().shards.push_back((now, shard));
+    }
+
+    /// The oldest shard that is worth a worker. It gives the recalled ones back.
+    pub(super) fn pick_up(&self) -> Option<Shard> {
+        let mut waiting = self.0.lock();
+        waiting.is_program_asking = true;
+        std::iter::from_fn(|| waiting.shards.pop_front()).map(|(_, shard)| shard).find(|shard| !shard.is_recalled())
+    }
+
+    /// Whether the program picks shards up. If one has waited too long, this gives them all back.
+    pub(super) fn is_program_asking(&self, now: Instant) -> bool {
+        let mut waiting = self.0.lock();
+        if waiting.shards.front().is_some_and(|(granted_at, _)| now.since(*granted_at) >= PICKUP_TIMEOUT) {
+            tracing::warn!(shards = waiting.shards.len(), "shards_not_picked_up");
+            waiting.shards.clear();
+            waiting.is_program_asking = false;
+        }
+        waiting.is_program_asking
+    }
+
+    /// Gives all shards back.
+    pub(super) fn clear(&self) {
+        self.0.lock().shards.clear();
+    }
+}

@@ -17,8 +17,8 @@ use super::checks::WRONG;
 use super::world::{Plan, World};
 use super::{MS, SECOND, drawn, seams};
 
-/// The seeds of every test run.
-const FIXED: Range<u64> = 1..41;
+/// The seeds of every test run, for most batches.
+pub(super) const FIXED: Range<u64> = 1..41;
 
 /// A batch of that size must reach each of these paths.
 const RARE: [&str; 12] = [
@@ -132,7 +132,8 @@ impl Total {
 #[test]
 fn seeds_keep_every_promise() {
     let test = "sim::batch::seeds_keep_every_promise";
-    Batch { test, trace_prefix: "", rare: &RARE, rare_with_replicas: &RARE_WITH_REPLICAS }.run(drawn::plan, drawn::run);
+    Batch { test, trace_prefix: "", fixed: FIXED, rare: &RARE, rare_with_replicas: &RARE_WITH_REPLICAS }
+        .run(drawn::plan, drawn::run);
 }
 
 /// A test that runs one script with many seeds.
@@ -141,7 +142,9 @@ pub(super) struct Batch<'a> {
     pub(super) test: &'a str,
     /// What stands before the seed in the name of a trace.
     pub(super) trace_prefix: &'a str,
-    /// The paths that a batch of 40 seeds must reach.
+    /// The seeds of every test run.
+    pub(super) fixed: Range<u64>,
+    /// The paths that a batch of that size must reach.
     pub(super) rare: &'a [&'a str],
     pub(super) rare_with_replicas: &'a [&'a str],
 }
@@ -159,7 +162,7 @@ impl Batch<'_> {
                 number("SIM_SEED", first)..number("SIM_SEED", last).saturating_add(1)
             }
             None if until.is_some() => env.random() >> 24..u64::MAX,
-            None => FIXED,
+            None => self.fixed.clone(),
         };
         let (replicas, is_twice) = (setting("SIM_REPLICAS"), setting("SIM_TWICE").is_some_and(|twice| twice > 0));
         assert!(!seeds.is_empty(), "SIM_SEED: give a seed below 2^64 - 1, or a rising range such as 1-200");
@@ -194,6 +197,6 @@ impl Batch<'_> {
         assert!(failures.is_empty(), "these seeds failed: {}", failures.join(" "));
         let rare = self.rare.iter().chain(self.rare_with_replicas.iter().filter(|_| replicas != Some(1)));
         let missed: Vec<_> = rare.filter(|path| !reached.contains(**path)).collect();
-        assert!(missed.is_empty() || runs < FIXED.end - FIXED.start, "no seed has reached {missed:?}");
+        assert!(missed.is_empty() || runs < self.fixed.end - self.fixed.start, "no seed has reached {missed:?}");
     }
 }

@@ -10,7 +10,7 @@ use futures_util::future::{join, join_all};
 use serde_json::Value;
 
 use super::outside::ROUND;
-use super::world::{NODES, Plan, World};
+use super::world::{NODES, Plan, Software, World};
 use super::{SECOND, programs};
 
 const FAULTS_FOR: Duration = Duration::from_secs(180);
@@ -70,7 +70,7 @@ pub(super) fn plan(draws: &Env, replicas: u8) -> Plan {
     let date = ["2027-03-10T12:00:00Z", "2027-03-14T23:57:00Z"][usize::from(draws.below(3) == 0)].parse().unwrap();
     let (ttl, seats) = (SECOND * [15, 20, 30, 45][draws.below(4) as usize], 2 + draws.below(11) as usize);
     Plan {
-        runs_nodes: true,
+        software: Software::Nodes,
         replicas,
         is_embedded: replicas > 1 && draws.below(2) == 0,
         is_sealed: draws.below(4) == 0,

@@ -1,6 +1,6 @@
 //! Three whole nodes in one thread, on simulated time. A seed draws the faults, and repeats its run exactly.
 //!
-//! `engine/node/src/sim/README.md` explains it. Uses [`crate::run::run_node`] and [`engine::sim`]. Tests: `batch`, `scripts` and `tokens`.
+//! `engine/node/src/sim/README.md` explains it. Uses [`crate::run::run_node`] and [`engine::sim`]. Tests: `batch`, `scripts`, `shards` and `tokens`.
 
 #![expect(clippy::unwrap_used, reason = "a run that meets an error ends with it")]
 
@@ -17,6 +17,7 @@ mod programs;
 mod round_trips;
 mod scripts;
 mod seams;
+mod shards;
 mod tokens;
 mod world;
 

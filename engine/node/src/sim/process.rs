@@ -13,12 +13,12 @@ use engine::env::{Env, Instant};
 use engine::lease::Lease;
 use engine::sim::Link;
 use engine::{Coordination, coordination};
-use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::runtime::{Builder, Runtime};
 
-use super::world::World;
+use super::world::{Software, World};
 use crate::config::{self, Broker, Settings};
 use crate::http::auth::Tokens;
 use crate::http::{self, Api};
@@ -90,11 +90,12 @@ impl Process {
         let (prefix, replicas, lease_ttl) = ("crewlet".to_owned(), plan.replicas, plan.ttl);
         let options = coordination::Options { node: Some(node), prefix, replicas, lease_ttl };
         let (own, store, router) = (env.clone(), link.clone(), api.router());
-        let runs_nodes = plan.runs_nodes;
+        let software = plan.software;
         life.begin(async move {
-            if !runs_nodes {
-                Box::pin(super::tokens::live(own, store, options)).await;
-                return Ok(());
+            match software {
+                Software::Nodes => {}
+                Software::Claimers => return Box::pin(super::tokens::live(own, store, options)).map(Ok).await,
+                Software::Sharers => return Box::pin(super::shards::live(own, store, options)).map(Ok).await,
             }
             let join = async |fleet: &FleetJoiner<'_>, _| {
                 let any_store = kit::AnyStore::new(store.clone());

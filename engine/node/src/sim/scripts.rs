@@ -8,14 +8,14 @@ use futures_util::future::join_all;
 
 use super::SECOND;
 use super::batch::{self, Run};
-use super::world::{Plan, World};
+use super::world::{Plan, Software, World};
 
 const SEATS: usize = 9;
 
 pub(super) fn plan(_: &Env, replicas: u8) -> Plan {
     let date = "2027-03-10T12:00:00Z".parse().unwrap();
     Plan {
-        runs_nodes: true,
+        software: Software::Nodes,
         replicas,
         is_embedded: false,
         is_sealed: false,

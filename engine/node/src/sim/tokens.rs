@@ -18,10 +18,10 @@ use futures_util::future::join3;
 use jiff::SignedDuration;
 use kit::AnyStore;
 
-use super::batch::Batch;
+use super::batch::{Batch, FIXED};
 use super::grants::{Grants, Tenure};
 use super::programs::with_world;
-use super::world::{NODES, Plan, World};
+use super::world::{NODES, Plan, Software, World};
 use super::{MS, SECOND};
 
 type Handle = Coordination<Buckets<AnyStore>>;
@@ -106,11 +106,12 @@ fn seeds_grant_only_rising_tokens() {
     let rare = ["loss_noticed", "shard_granted", "wiped"];
     let rare_with_replicas = ["late_commit", "stale_leader_read"];
     let test = "sim::tokens::seeds_grant_only_rising_tokens";
-    Batch { test, trace_prefix: "tokens-", rare: &rare, rare_with_replicas: &rare_with_replicas }.run(plan, run);
+    Batch { test, trace_prefix: "tokens-", fixed: FIXED, rare: &rare, rare_with_replicas: &rare_with_replicas }
+        .run(plan, run);
 }
 
 fn plan(draws: &Env, replicas: u8) -> Plan {
-    Plan { runs_nodes: false, ttl: TTL, ..super::scripts::plan(draws, replicas) }
+    Plan { software: Software::Claimers, ttl: TTL, ..super::scripts::plan(draws, replicas) }
 }
 
 async fn run(world: &World) {

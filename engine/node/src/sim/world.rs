@@ -16,6 +16,7 @@ use super::checks::Checks;
 use super::outside::Outside;
 use super::process::{Process, Stepped};
 use super::programs::Programs;
+use super::shards::Sharers;
 use super::tokens::Claimers;
 use super::{MS, SECOND};
 use crate::seal::{Key, Keyring};
@@ -29,11 +30,20 @@ thread_local! {
     static RUNNING: RefCell<Option<(Rc<World>, Rc<Process>)>> = const { RefCell::new(None) };
 }
 
+/// What each process is.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Software {
+    Nodes,
+    /// The programs of `tokens`.
+    Claimers,
+    /// The programs of `shards`.
+    Sharers,
+}
+
 /// What stays the same during a run.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// Whether each process is a whole node. Otherwise it is a program of `tokens`.
-    pub(super) runs_nodes: bool,
+    pub(super) software: Software,
     pub(super) replicas: u8,
     /// Whether each node has a member of its own, which ends with it.
     pub(super) is_embedded: bool,
@@ -72,6 +82,7 @@ pub(super) struct World {
     pub(super) outside: Outside,
     pub(super) programs: Programs,
     pub(super) claimers: Claimers,
+    pub(super) sharers: Sharers,
     pub(super) dir: TempDir,
     checks: RefCell<Checks>,
 }
@@ -97,6 +108,7 @@ impl World {
             outside: Outside::default(),
             programs: Programs::default(),
             claimers: Claimers::default(),
+            sharers: Sharers::default(),
             dir,
             checks,
         })
@@ -169,10 +181,10 @@ impl World {
                 (step, std::mem::take(&mut net.commits))
             };
             for commit in commits {
-                if self.plan.runs_nodes {
-                    self.checks().committed(commit);
-                } else {
-                    self.claimers.grants.borrow_mut().committed(commit);
+                match self.plan.software {
+                    Software::Nodes => self.checks().committed(commit),
+                    Software::Claimers => self.claimers.grants.borrow_mut().committed(commit),
+                    Software::Sharers => {}
                 }
             }
             if clients.run(&self.draws, step).is_some() {

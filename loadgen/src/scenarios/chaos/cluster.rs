@@ -126,6 +126,11 @@ impl Cluster {
         (0..self.members.lock().len()).collect()
     }
 
+    /// A further client node, which has a new id in each process. The caller starts and ends it.
+    pub(super) fn transient_client(&self) -> io::Result<Node> {
+        self.files.lock().transient_client(&format!("x{}", self.named.fetch_add(1, Ordering::Relaxed) + 1))
+    }
+
     /// The members have the first places.
     pub(super) fn member_count(&self) -> usize {
         self.member_count

@@ -53,6 +53,7 @@ fn detail(Fault { kind, way, .. }: &Fault) -> &'static str {
         (Kind::SlowLink, _) => "the leader, with slow links",
         (Kind::Starved, _) => "the leader, on a starved host",
         (Kind::PowerCut, _) => "without power",
+        (Kind::CrashLoop, _) => "joined by a client node in a crash loop",
         (Kind::Upgrade, _) => "upgraded",
     }
 }
@@ -163,6 +164,7 @@ impl Trial<'_> {
                 env.sleep(length).await;
                 members.iter().for_each(|place| cluster.start(*place));
             }
+            (Kind::CrashLoop, _) => Box::pin(self.crash_loop(length)).await?,
             (Kind::Replace, _) => self.replace(members[0]).await?,
             (Kind::Backup, _) => drop(self.back_up().await?),
             (Kind::Restore, _) => self.restore().await?,

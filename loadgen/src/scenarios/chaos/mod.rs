@@ -9,6 +9,7 @@ mod busy;
 mod checks;
 mod clients;
 mod cluster;
+mod crash_loop;
 mod faults;
 mod leaders;
 mod plant;
@@ -65,7 +66,7 @@ Examples:
 #[derive(Debug, Args, Serialize)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct ChaosArgs {
-    /// The kinds of faults to draw, separated by commas; defaults to all but those of --sick, and power_cut, which needs root. Without libfaketime, clock is drawn only if it is named.
+    /// The kinds of faults to draw, separated by commas; defaults to all but those of --sick, crash_loop, which needs --client-nodes, and power_cut, which needs root. Without libfaketime, clock is drawn only if it is named.
     #[arg(long, value_name = "KIND[,KIND]", value_enum, value_delimiter = ',')]
     faults: Vec<Kind>,
     /// Also draws the faults of a member that stays alive: damage, slow_disk, hung_disk, slow_link and starved. The disks need strace.
@@ -240,7 +241,7 @@ impl Scenario for Chaos {
                 || args.faults.is_empty()
                     && !args.healthy
                     && !kind.is_sickness()
-                    && *kind != Kind::PowerCut
+                    && !matches!(kind, Kind::PowerCut | Kind::CrashLoop)
                     && (*kind != Kind::Clock || testbed::clock::library().is_some())
         };
         args.faults = Kind::value_variants().iter().copied().filter(is_chosen).collect();

@@ -28,6 +28,8 @@ const SHORT: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs
 const ELECTION: Duration = Duration::from_secs(10);
 /// How long the others may take to serve without a sick member.
 pub(super) const GRACE: Duration = Duration::from_secs(35);
+/// A crash loop outlasts the leases of its first processes.
+const CRASH_LOOP: Duration = Duration::from_secs(40);
 /// One long fault is due in this time.
 const LONG_EVERY: Duration = Duration::from_secs(200);
 /// A fault may begin this long after the first one of its episode has ended, and so hit the recovery.
@@ -62,6 +64,7 @@ pub(super) enum Kind {
     SlowLink,
     Starved,
     PowerCut,
+    CrashLoop,
     // `--previous` chooses it.
     #[value(skip)]
     Upgrade,
@@ -89,6 +92,7 @@ impl Kind {
             Kind::SlowLink => "slow_link",
             Kind::Starved => "starved",
             Kind::PowerCut => "power_cut",
+            Kind::CrashLoop => "crash_loop",
             Kind::Upgrade => "upgrade",
         }
     }
@@ -124,13 +128,13 @@ impl Kind {
     /// Whether `other` may come in an episode that begins with this kind.
     fn admits(self, other: Kind) -> bool {
         match self {
-            Kind::Restore => false,
+            Kind::Restore | Kind::CrashLoop => false,
             Kind::Upgrade => other == Kind::Activate,
             // The data of the other members is never at risk meanwhile.
             Kind::Replace => other.is_request(),
             // The other members must serve meanwhile.
             _ if self.is_sickness() => other.is_request(),
-            _ => !other.is_procedure() && !other.is_sickness() && other != Kind::PowerCut,
+            _ => !other.is_procedure() && !other.is_sickness() && !matches!(other, Kind::PowerCut | Kind::CrashLoop),
         }
     }
 }
@@ -311,6 +315,7 @@ impl Draw {
             Kind::Replace | Kind::Damage => (&[Way::Node], 1),
             Kind::Restore | Kind::Upgrade => (&[Way::Drained], self.members),
             Kind::Backup | Kind::Activate => (&[Way::Api], 0),
+            Kind::CrashLoop => (&[Way::Node], 0),
         };
         let way = self.any(ways)?;
         let length = match (kind, way) {
@@ -318,6 +323,7 @@ impl Draw {
             (Kind::Kill, Way::Broker) | (_, Way::Api) => Duration::ZERO,
             (Kind::Restart, _) => SHORT.0,
             (Kind::Leader, _) => ELECTION,
+            (Kind::CrashLoop, _) => CRASH_LOOP,
             _ if kind.is_sickness() => GRACE + LATE,
             _ if kind.is_procedure() => PROCEDURE,
             _ => self.between((SHORT.0, SHORT.1.min(self.duration / 4))),

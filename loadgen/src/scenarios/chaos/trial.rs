@@ -101,6 +101,9 @@ impl<'a> Trial<'a> {
         {
             return Err(Unavailable::Client("--faults power_cut does not work with replace or restore".to_owned()));
         }
+        if args.faults.contains(&Kind::CrashLoop) && args.client_nodes.is_none() {
+            return Err(Unavailable::Client("--faults crash_loop needs --client-nodes".to_owned()));
+        }
         let cluster = Cluster::new(run.clone(), dir, args, &load.token, program).await?;
         if args.faults.iter().any(|kind| matches!(kind, Kind::SlowDisk | Kind::HungDisk)) {
             let mut idle = tokio::process::Command::new("cat");

@@ -3,6 +3,7 @@
 //! Uses only the library's public calls. Tests: `loadgen/tests/scenarios/shards.rs`.
 
 use std::future::IntoFuture;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +30,21 @@ pub(super) struct Group {
     pub(super) ledger: Arc<Mutex<Ledger>>,
 }
 
+/// How a handle behaves in its group.
+pub(super) struct Conduct {
+    pub(super) names: Range<usize>,
+    /// Whether it calls for shards. A process that is still starting does not.
+    pub(super) asks: bool,
+    /// Whether its workers keep their shards. Otherwise they drop each at once.
+    pub(super) works: bool,
+}
+
+impl Conduct {
+    pub(super) fn sound(shards: usize) -> Conduct {
+        Conduct { names: 0..shards, asks: true, works: true }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Order {
     Wait,
@@ -46,7 +62,7 @@ pub(super) struct Handle {
 
 impl Handle {
     /// Connects a handle that has not joined yet.
-    pub(super) async fn connect(group: &Arc<Group>, number: usize) -> Result<Handle, Unavailable> {
+    pub(super) async fn connect(group: &Arc<Group>, number: usize, conduct: Conduct) -> Result<Handle, Unavailable> {
         let no_thread = |error| Unavailable::Client(format!("a handle cannot be started: {error}"));
         let (order, orders) = watch::channel(Order::Wait);
         let (is_connected, connected) = oneshot::channel();
@@ -55,7 +71,7 @@ impl Handle {
         let group = group.clone();
         let thread = move || {
             match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime.block_on(Box::pin(live(group, number, orders, is_connected))),
+                Ok(runtime) => runtime.block_on(Box::pin(live(group, number, conduct, orders, is_connected))),
                 Err(error) => drop(report_runtime.send(error)),
             }
             drop(has_ended);
@@ -86,10 +102,11 @@ impl Handle {
 async fn live(
     group: Arc<Group>,
     number: usize,
+    conduct: Conduct,
     mut orders: watch::Receiver<Order>,
     is_connected: oneshot::Sender<Result<(), Error>>,
 ) {
-    let member = Box::pin(be_member(&group, number, orders.clone(), is_connected));
+    let member = Box::pin(be_member(&group, number, conduct, orders.clone(), is_connected));
     tokio::select! {
         biased;
         () = async { while orders.changed().await.is_ok() {} } => {}
@@ -100,6 +117,7 @@ async fn live(
 async fn be_member(
     group: &Group,
     number: usize,
+    conduct: Conduct,
     mut orders: watch::Receiver<Order>,
     is_connected: oneshot::Sender<Result<(), Error>>,
 ) -> Result<(), Error> {
@@ -116,7 +134,7 @@ async fn be_member(
         }
     };
     let join = || {
-        let joining = coordination.shards(GROUP, 0..group.args.shards).ttl(group.args.ttl);
+        let joining = coordination.shards(GROUP, conduct.names.clone()).ttl(group.args.ttl);
         if group.args.bound { joining.renew_once_per_process() } else { joining }
     };
     let _is_awaited = is_connected.send(Ok(()));
@@ -125,7 +143,9 @@ async fn be_member(
     loop {
         tokio::select! {
             // A worker ends at its recall, or with the runtime.
-            shard = shards.next() => tasks::detach(work(group.env.clone(), group.ledger.clone(), number, shard)),
+            shard = shards.next(), if conduct.asks => if conduct.works {
+                tasks::detach(work(group.env.clone(), group.ledger.clone(), number, shard));
+            },
             _ = async { orders.wait_for(|order| *order == Order::Leave).await.map(drop) } => break,
         }
     }
@@ -153,5 +173,5 @@ async fn work(env: Env, ledger: Arc<Mutex<Ledger>>, handle: usize, shard: Shard)
     let grant = Grant { handle, token: shard.token(), is_held: Box::new(move || asked.is_held()) };
     ledger.lock().granted(shard.name(), grant, env.now());
     shard.recalled().await;
-    ledger.lock().stopped(shard.name(), shard.token(), !shard.is_held());
+    ledger.lock().stopped(shard.name(), shard.token(), !shard.is_held(), env.now());
 }

@@ -1,7 +1,8 @@
-//! `loadgen shards`: handles of the library share shards, through joins, orderly leaves, kills and a broker's death.
+//! `loadgen shards`: handles of the library share shards, through joins, orderly leaves, kills, bad deploys and a broker's death.
 //!
-//! Uses `handle` and `ledger`. Tests: `loadgen/tests/scenarios/shards.rs`.
+//! Uses `deploys`, `handle` and `ledger`. Tests: `loadgen/tests/scenarios/shards.rs`.
 
+mod deploys;
 mod handle;
 mod ledger;
 
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::handle::{Group, Handle};
+use self::handle::{Conduct, Group, Handle};
 use self::ledger::{Change, Ledger, Moves};
 use crate::harness::members::Members;
 use crate::harness::run::Run;
@@ -36,6 +37,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// How long a step may take beyond two TTLs.
 const BALANCE_WITHIN: Duration = Duration::from_secs(60);
+
+/// How long a shard may be without a worker beyond a TTL.
+const IDLE_MARGIN: Duration = Duration::from_secs(10);
 
 /// How long a balanced group is watched for further moves. Each handle sweeps once in that time.
 const REST: Duration = Duration::from_secs(6);
@@ -73,6 +77,9 @@ struct Step {
     /// From the first grant to the last one. `None` without a grant.
     #[serde(default)]
     granting_ns: Option<u64>,
+    /// The longest time for which one of the granted shards had no worker.
+    #[serde(default)]
+    longest_idle_ns: u64,
     grants: u64,
     /// Leases that ended while their handle ran.
     lost: u64,
@@ -95,27 +102,37 @@ impl Change {
             Change::Leave(_) => "leave",
             Change::Kill(_) => "kill",
             Change::BrokerDeath => "broker_death",
+            Change::CrashLoop => "crash_loop",
+            Change::Canary => "canary",
+            Change::SlowStart => "slow_start",
+            Change::FailingWorker => "failing_worker",
         }
     }
 }
 
 impl Sharing {
-    /// Makes a change, and waits until the shares have been even for `rest`. Returns whether the run goes on.
-    async fn step(&self, change: Change, rest: Duration, cause: impl Future<Output = ()>) -> bool {
+    /// Makes a change, and waits until the shares have been even for a while. Returns whether the run goes on.
+    async fn step(&self, change: Change, cause: impl Future<Output = ()>) -> bool {
         let run = &self.run;
+        // Each lease outlives a whole TTL without the dead broker.
+        let rest = if change == Change::BrokerDeath { self.args.ttl } else { REST.min(self.args.ttl / 3) };
+        let settle = async {
+            cause.await;
+            self.stay_balanced(rest).await;
+        };
         run.enter(change.name());
         self.ledger.lock().begin(change);
         let began = run.env.now();
         let by = began + 2 * self.args.ttl + BALANCE_WITHIN;
         let balanced = tokio::select! {
-            balanced = run.env.within(by, async { tokio::join!(cause, self.stay_balanced(rest)) }) => balanced,
+            balanced = run.env.within(by, settle) => balanced,
             () = run.over() => return false,
         };
         let ledger = self.ledger.lock();
         let last_grant = ledger.moves.last_grant.unwrap_or(began);
         let started = run.recorder.op(change.name()).arrival(began).start(began);
         let balanced_ns = match balanced {
-            Ok(_) => {
+            Ok(()) => {
                 started.finish(Outcome::Ok, last_grant, 0);
                 Some(nanos(last_grant.since(began)))
             }
@@ -126,9 +143,10 @@ impl Sharing {
             }
         };
         let change = change.name().to_owned();
-        let Moves { grants, lost, first_grant, .. } = ledger.moves;
+        let Moves { grants, lost, first_grant, longest_idle, .. } = ledger.moves;
         let granting_ns = first_grant.map(|first_grant| nanos(last_grant.since(first_grant)));
-        self.steps.lock().push(Step { change, balanced_ns, granting_ns, grants, lost });
+        let longest_idle_ns = nanos(longest_idle);
+        self.steps.lock().push(Step { change, balanced_ns, granting_ns, longest_idle_ns, grants, lost });
         balanced_ns.is_some()
     }
 
@@ -143,22 +161,27 @@ impl Sharing {
         }
     }
 
+    async fn kill(&self, handle: Handle) {
+        let number = handle.number;
+        handle.kill().await;
+        self.ledger.lock().killed(number, self.run.env.now());
+    }
+
     /// A join, a leave, another join and a kill. Returns whether the run goes on.
     async fn round(&self, group: &Arc<Group>, handles: &mut Vec<Handle>, next: usize) -> Result<bool, Unavailable> {
-        let rest = REST.min(self.args.ttl / 3);
         for number in [next, next + 1] {
-            let newcomer = Handle::connect(group, number).await?;
-            if !self.step(Change::Join(number), rest, async { newcomer.join() }).await {
+            let newcomer = Handle::connect(group, number, Conduct::sound(self.args.shards)).await?;
+            if !self.step(Change::Join(number), async { newcomer.join() }).await {
                 return Ok(false);
             }
             handles.push(newcomer);
             let goes_on = if number == next {
                 let leaver = handles.remove(self.run.env.below(handles.len() as u64) as usize);
-                self.step(Change::Leave(leaver.number), rest, leaver.leave()).await
+                self.step(Change::Leave(leaver.number), leaver.leave()).await
             } else {
-                // The first handle places the shards, so its death is the harder one.
+                // The oldest handle is the likeliest placer, whose death is the harder one.
                 let victim = handles.remove(0);
-                self.step(Change::Kill(victim.number), rest, victim.kill()).await
+                self.step(Change::Kill(victim.number), self.kill(victim)).await
             };
             if !goes_on {
                 return Ok(false);
@@ -181,8 +204,7 @@ impl Sharing {
         self.note_kill(member.name(), run.env.now());
         member.kill().await?;
         run.sampler.set_pid(member.name(), None);
-        // Each lease outlives a whole TTL without that broker.
-        Ok(self.step(Change::BrokerDeath, self.args.ttl, async {}).await)
+        Ok(self.step(Change::BrokerDeath, async {}).await)
     }
 
     fn note_kill(&self, server: &str, at: Instant) {
@@ -197,8 +219,9 @@ impl Sharing {
     async fn load(&self, target: &Target, group: &Arc<Group>, handles: &mut Vec<Handle>) -> Result<(), Unavailable> {
         self.run.recorder.measure_from(self.run.env.now());
         let start = async { handles.iter().for_each(Handle::join) };
-        if self.step(Change::Start, REST.min(self.args.ttl / 3), start).await
+        if self.step(Change::Start, start).await
             && self.round(group, handles, self.args.handles).await?
+            && Box::pin(self.bad_deploys(group, self.args.handles + 4)).await?
             && self.kill_broker(target, group).await?
         {
             self.round(group, handles, self.args.handles + 2).await?;
@@ -216,17 +239,17 @@ impl Scenario for Sharing {
     type Args = ShardsArgs;
 
     fn ops() -> Vec<&'static str> {
-        [Change::Start, Change::Join(0), Change::Leave(0), Change::Kill(0), Change::BrokerDeath]
-            .map(Change::name)
-            .into()
+        let changes = [Change::Start, Change::Join(0), Change::Leave(0), Change::Kill(0), Change::BrokerDeath];
+        let bad_deploys = [Change::CrashLoop, Change::Canary, Change::SlowStart, Change::FailingWorker];
+        changes.into_iter().chain(bad_deploys).map(Change::name).collect()
     }
 
     fn clients(args: &ShardsArgs) -> usize {
-        args.handles + 1
+        args.handles + 4
     }
 
     fn new(args: ShardsArgs, run: Arc<Run>) -> Sharing {
-        let ledger = Arc::new(Mutex::new(Ledger::new(run.found.clone(), args.handles)));
+        let ledger = Arc::new(Mutex::new(Ledger::new(run.found.clone(), args.handles, args.ttl + IDLE_MARGIN)));
         Sharing { run, args, ledger, steps: Mutex::default(), faults: Mutex::default() }
     }
 
@@ -238,7 +261,8 @@ impl Scenario for Sharing {
             args: self.args.clone(),
             ledger: self.ledger.clone(),
         });
-        let mut handles = first_then_all(self.args.handles, |number| Handle::connect(&group, number)).await?;
+        let connect = |number| Handle::connect(&group, number, Conduct::sound(self.args.shards));
+        let mut handles = first_then_all(self.args.handles, connect).await?;
         let loaded = Box::pin(self.load(target, &group, &mut handles)).await;
         self.run.end_at(self.run.env.now());
         join_all(handles.into_iter().map(Handle::kill)).await;
@@ -275,7 +299,9 @@ impl Scenario for Sharing {
                 Some(time) => format!("{moved} granted, even after {}", units::time(time)),
             };
             let lost = (step.lost > 0).then(|| format!("; {} lost", units::plural(step.lost, "lease", "leases")));
-            format!("{}: {result}{}", step.change, lost.unwrap_or_default())
+            let idle =
+                (step.longest_idle_ns > 0).then(|| format!("; idle for up to {}", units::time(step.longest_idle_ns)));
+            format!("{}: {result}{}{}", step.change, idle.unwrap_or_default(), lost.unwrap_or_default())
         };
         steps.iter().map(line).collect()
     }

@@ -63,13 +63,22 @@ impl Fleet {
 
     /// A client node as an autoscaler starts it: with two variables, and without a file, an id or an API.
     pub fn bare_client(&self, name: &str) -> io::Result<Node> {
+        self.bare_client_with(name, &self.join_credential())
+    }
+
+    fn bare_client_with(&self, name: &str, credential: &Path) -> io::Result<Node> {
         let mut node = Node::new(&self.dir.join(name), ["run"]);
-        let credential = fs::read_to_string(self.join_credential())?;
+        let credential = fs::read_to_string(credential)?;
         node.name = name.to_owned();
         node.program = self.program.clone();
         node.variables =
             vec![("CREWLET_JOIN", self.client_address().into()), ("CREWLET_JOIN_CREDENTIAL", credential.into())];
         Ok(node)
+    }
+
+    /// A [bare client](Fleet::bare_client) of a fleet that [admits clients](Fleet::admit_clients).
+    pub fn transient_client(&self, name: &str) -> io::Result<Node> {
+        self.bare_client_with(name, &self.dir.join("init/operator/join-credential"))
     }
 
     /// Where the first member listens for client nodes.

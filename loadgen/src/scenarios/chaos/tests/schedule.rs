@@ -9,7 +9,7 @@ fn all() -> Vec<Kind> {
     Kind::value_variants()
         .iter()
         .copied()
-        .filter(|kind| !kind.is_sickness() && *kind != Kind::PowerCut)
+        .filter(|kind| !kind.is_sickness() && !matches!(kind, Kind::PowerCut | Kind::CrashLoop))
         .chain([Kind::Upgrade])
         .collect()
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::listings::Listings;
 use super::messages::{Message, Messages, PLACER_SUBJECT, PlacerIdentity, SUBJECT};
-use super::placer::Placer;
+use super::placer::{Gathering, Placer};
 use super::sweep::{SETTLE_TIME, SETTLE_TIME_MAX};
 use super::{Balancer, Workload};
 use crate::env::Instant;
@@ -95,7 +95,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let now = self.env.now();
         let reports = Messages::new(self.fleet.broadcast().clone(), PLACER_SUBJECT.to_owned());
         let listings = Listings::starting_at(now + REPORTS_WAIT);
-        let gathering = [SETTLE_TIME, SETTLE_TIME_MAX].map(|wait| (life.began + wait).max(now + REPORTS_WAIT));
+        let ends_at = (life.began + SETTLE_TIME).max(now + REPORTS_WAIT);
+        let gathering = Gathering { ends_at, ends_by: life.began + SETTLE_TIME_MAX };
         self.placer = Some(Placer::new(self.env.random(), reports, listings, gathering));
         self.plan_announcement();
         self.report_at(now);
@@ -124,7 +125,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if self.placer_identity().is_some_and(|own| own.token < other.token) {
             return self.plan_announcement();
         }
-        if self.placer.take().is_some() | (self.election.announced_term.replace(other.term) != Some(other.term)) {
+        let was_placer = self.placer.take().is_some();
+        let is_new_term = self.election.announced_term.replace(other.term) != Some(other.term);
+        if was_placer || is_new_term {
             self.report_at(self.env.now());
         }
         self.follow_placer(other);

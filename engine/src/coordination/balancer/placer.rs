@@ -38,11 +38,24 @@ pub(super) struct Placer {
     /// `None` until the first listing has ended.
     pub(super) map: Option<SeatMap>,
     pub(super) listings: Listings,
-    /// When it begins to give orders, and how far joins can delay that.
-    gathered_at: Instant,
-    gathered_by: Instant,
+    gathering: Gathering,
     pub(super) plan_at: Option<Instant>,
     pub(super) announce_at: Option<Instant>,
+}
+
+/// The wait of a new placer for the other nodes. It gives no order meanwhile.
+pub(super) struct Gathering {
+    pub(super) ends_at: Instant,
+    /// How far joins can delay the end.
+    pub(super) ends_by: Instant,
+}
+
+impl Gathering {
+    fn note_join(&mut self, joined_at: Instant, now: Instant) {
+        if now < self.ends_at {
+            self.ends_at = (joined_at + WAIT_AFTER_JOIN).min(self.ends_by).max(self.ends_at);
+        }
+    }
 }
 
 struct RequestedCatalog {
@@ -51,8 +64,7 @@ struct RequestedCatalog {
 }
 
 impl Placer {
-    pub(super) fn new(term: u64, reports: Messages, listings: Listings, gathering: [Instant; 2]) -> Placer {
-        let [gathered_at, gathered_by] = gathering;
+    pub(super) fn new(term: u64, reports: Messages, listings: Listings, gathering: Gathering) -> Placer {
         Placer {
             term,
             reports,
@@ -63,8 +75,7 @@ impl Placer {
             map: None,
             plan_at: Some(listings.next_at),
             listings,
-            gathered_at,
-            gathered_by,
+            gathering,
             announce_at: None,
         }
     }
@@ -105,10 +116,8 @@ impl Placer {
         if self.catalogs.contains_key(&digest) || self.requested.get(&digest).is_some_and(|it| now < it.at + TICK) {
             return false;
         }
-        self.requested
-            .entry(digest)
-            .or_insert_with(|| RequestedCatalog { at: now, parts: PartialCatalog::default() })
-            .at = now;
+        let parts = self.requested.remove(&digest).map(|requested| requested.parts).unwrap_or_default();
+        self.requested.insert(digest, RequestedCatalog { at: now, parts });
         true
     }
 
@@ -144,7 +153,7 @@ impl Placer {
             may_recall: !self.listings.is_under_way() && !self.members.values().any(is_recalling),
             rotation,
         };
-        plan(map, &candidates(&self.members, now, self.gathered_at), rules)
+        plan(map, &candidates(&self.members, now, self.gathering.ends_at), rules)
     }
 }
 
@@ -162,9 +171,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
         if placer.members.get(&node).is_none_or(|member| member.status.token != status.token) {
             let joined_at = now.earlier_by(age);
-            if now < placer.gathered_at {
-                placer.gathered_at = (joined_at + WAIT_AFTER_JOIN).min(placer.gathered_by).max(placer.gathered_at);
-            }
+            placer.gathering.note_join(joined_at, now);
             placer.members.insert(node.clone(), Member::new(joined_at));
         }
         let Some(member) = placer.members.get_mut(&node) else { return };
@@ -222,9 +229,10 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let now = self.env.now();
         self.list_seats_if_due();
         let Some(placer) = &mut self.placer else { return };
-        if now < placer.gathered_at {
+        let gathered_at = placer.gathering.ends_at;
+        if now < gathered_at {
             let first_listing_at = Some(placer.listings.next_at).filter(|at| now < *at);
-            placer.plan_at = Some(first_listing_at.unwrap_or(placer.gathered_at).min(placer.gathered_at));
+            placer.plan_at = Some(first_listing_at.map_or(gathered_at, |at| at.min(gathered_at)));
             return;
         }
         placer.plan_at = None;

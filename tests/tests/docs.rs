@@ -32,7 +32,9 @@ const FOREIGN_FLAGS: [&str; 18] = [
 ];
 
 /// Names of NATS and of a generated client, which appear in no source here.
-const FOREIGN_NAMES: [&str; 7] = [
+const FOREIGN_NAMES: [&str; 8] = [
+    // A kind of tokio runtime.
+    "current_thread",
     // The specification has these four.
     "config_revision_activated",
     "maintenance_duty_claim_failed",

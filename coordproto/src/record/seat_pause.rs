@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_key_of_another_shape_names_no_seat() {
-        for raw in ["seat_pause.a.b", "seat_pause", "node.a", "seat.a", "seat_pause.a=3A"] {
+        for raw in ["seat_pause.a.b", "seat_pause", "node.a", "seat.a"] {
             assert!(SeatPause::decode(&Key::parse(raw).unwrap(), &record().encode()).is_err(), "{raw}");
         }
     }

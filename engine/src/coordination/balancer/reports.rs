@@ -44,7 +44,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.reports.returned.push(seat);
         // No other seat can follow the last one.
         let last = self.reports.returned_at.filter(|_| !self.seats.is_empty());
-        self.report_at(last.map_or(self.env.now(), |last| last + RETURN_INTERVAL));
+        self.report_at(last.map_or_else(|| self.env.now(), |last| last + RETURN_INTERVAL));
     }
 
     pub(super) fn report(&mut self) {

@@ -42,9 +42,9 @@ impl Group {
         }
     }
 
-    /// Starts a process under a new name in each `period`, and kills it after its `life`. It never returns.
+    /// Starts a process under a new name in each `period`, and kills it after its `life`. It outlasts every test.
     async fn crash_loop(&self, shards: Range<u32>, life: Duration, period: Duration) {
-        for number in 0.. {
+        for number in 0..1_000 {
             let member = self.join_with(name_of_life(number), shards.clone(), |_| true).await;
             self.env().sleep(life).await;
             self.crash(member);
@@ -54,7 +54,7 @@ impl Group {
 
     async fn beside<T>(&self, crash_loop: impl Future<Output = ()>, check: impl Future<Output = T>) -> T {
         tokio::select! {
-            () = Box::pin(crash_loop) => unreachable!("it never ends"),
+            () = Box::pin(crash_loop) => unreachable!("it outlasts the check"),
             result = Box::pin(check) => result,
         }
     }

@@ -164,11 +164,12 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
 pub(super) async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestamp, total: u64, claims: &[&str]) {
     let windows = Windows::at(at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
     for (seat, tokens) in [("ada", 1214), ("cyd", 7)] {
-        let used = fleet.budgets().used(seat, &windows).await.unwrap();
+        // At a later time, the sample's open reservation would count as spent.
+        let used = async |seat| spent(&fleet.budgets().meter(seat, &windows, at).await.unwrap());
         sample.check(
             "budgets",
             &["org", &format!("seat=3A{seat}")],
-            [spent(&used.org), spent(&used.seat)],
+            [used(None).await, used(Some(seat)).await],
             [[total; 3], [tokens; 3]],
         );
     }

@@ -42,7 +42,7 @@ use super::listing::key_scan::CONSUMER_DELETE_TIMEOUT;
 use super::opening::check_stream;
 use super::{
     Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, ReplicaSnapshot, Sent, Store, Values, Write,
-    check_value,
+    check_size, check_value,
 };
 use crate::backoff::Backoff;
 use crate::broadcast::{Broadcast, domain_token};
@@ -544,7 +544,10 @@ impl Bucket for NatsBucket {
         };
         let write = jetstream::Write { expect, attempt, tombstone, ttl_s: None };
         let known = self.jetstream.mark(&self.stream);
+        let bytes = value.len();
         let put = match self.jetstream.put(&self.subject(key.as_str()), write, value, by).await {
+            // A reconnect has just lowered the limit. The bucket's own error names the record.
+            Err(Error::BadArgument(error)) => return Err(check_size(self, key, bytes).err().unwrap_or(error).into()),
             Err(Error::Unknown(unknown)) => return Err(self.name_loss(unknown).into()),
             answer => answer?,
         };

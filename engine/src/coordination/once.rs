@@ -1,6 +1,6 @@
 //! Counts tokens once for each id. An attempt writes the id's record first, and only the one that has written it counts.
 //!
-//! Uses [`ChargeIds`]. See `docs/internals/budgets.md`. Tests: `engine/node/src/http/services/charges/tests.rs`.
+//! Uses the ledger's `ChargeIds`. See `docs/internals/budgets.md`. Tests: `engine/node/src/http/services/charges/tests.rs`.
 
 use std::time::Duration;
 

@@ -43,6 +43,8 @@ pub(super) struct Seen {
     pub(super) sightings: Vec<Sighting>,
     /// Each seat, token and node of a listing.
     pub(super) listed: BTreeSet<(usize, u64, String)>,
+    /// The process of each client node that chose its own id.
+    pub(super) process_of_id: BTreeMap<String, String>,
 }
 
 impl Seen {
@@ -137,7 +139,7 @@ impl Evidence<'_> {
         for (seat, token, node) in &self.seen.listed {
             let known = holders.entry((*seat, *token)).or_default();
             if !known.iter().any(|process| process.split('.').next() == Some(node)) {
-                known.insert(node);
+                known.insert(self.seen.process_of_id.get(node).unwrap_or(node));
             }
         }
         let shared = holders.iter().filter(|(_, holders)| holders.len() > 1);

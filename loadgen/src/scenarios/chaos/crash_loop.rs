@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use rustix::process::Signal;
+use testbed::Node;
 
 use super::busy;
 use super::cluster::{End, TEND_EVERY};
@@ -13,6 +14,12 @@ use super::trial::{Failure, Trial};
 
 /// How long each process runs after its start. It asks for seats after two seconds.
 const LIVES: [Duration; 3] = [Duration::from_secs(1), Duration::from_secs(1), Duration::from_secs(4)];
+
+/// The id that each process of a node has logged at its start.
+fn started_ids(node: &Node) -> Vec<String> {
+    let id_in = |line: &str| Some(line.split_once("node_started node=\"")?.1.split_once('"')?.0.to_owned());
+    node.read("log").lines().filter_map(id_in).collect()
+}
 
 impl Trial<'_> {
     /// Fails if the other nodes lose more than the share of one node.
@@ -23,16 +30,16 @@ impl Trial<'_> {
         let least = seats - seats.div_ceil(self.api.nodes.len() + 1);
         let ends = env.now() + length;
         for life in LIVES.into_iter().cycle().take_while(|_| env.now() < ends) {
-            let starts = |node: &testbed::Node| node.read("log").matches("node_started").count();
-            let starts_before = starts(&node);
+            let starts_before = started_ids(&node).len();
             node.start()?;
             let by = env.now() + self.chaos.args.whole_within;
-            while starts(&node) == starts_before {
+            while started_ids(&node).len() == starts_before {
                 if env.now() >= by || node.try_end()?.is_some() {
                     return Err(Failure::Step(format!("{} did not start: {}", node.process(), node.last_line())));
                 }
                 env.sleep(TEND_EVERY).await;
             }
+            self.chaos.seen.lock().process_of_id.extend(started_ids(&node).pop().map(|id| (id, node.process())));
             env.sleep(life).await;
 
             let killed_at = env.now();

@@ -73,7 +73,7 @@ pub struct Nats {
     sizes: Arc<BTreeMap<&'static str, u64>>,
     /// The start of the names of buckets that only other processes create.
     foreign_prefix: Option<Arc<str>>,
-    /// Whether a server outside a cluster may keep one replica, whatever a bucket's specification says.
+    /// Whether a server outside a cluster may keep one replica, even if a bucket's specification has more.
     accepts_lone_server: bool,
     setting_names: &'static SettingNames,
     /// The domain of the buckets, from the first that was opened. The connected server may be in another.

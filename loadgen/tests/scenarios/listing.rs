@@ -8,8 +8,19 @@ fn start(args: &str) -> Running {
     Running::scenario("listing", args)
 }
 
+/// The miss is a race inside the broker, which a busy machine makes rare. So this waits for it.
 #[test]
-fn a_pass_alone_is_short_on_a_broker_and_the_others_are_not() {
+fn a_pass_alone_is_short_on_a_broker() {
+    let has_short_listing = |seed| {
+        let ended = start(&format!("--keys 5 --count 1000 --brokers 1 --strategy naive --seed {seed}")).end();
+        assert_eq!(ended.code, Some(0), "{}", ended.stderr);
+        ended.report()["params"]["listings"]["naive"]["short"].as_u64().unwrap() > 0
+    };
+    assert!((1..=50).any(has_short_listing), "none of 50,000 scans was short");
+}
+
+#[test]
+fn certified_listings_on_a_broker_are_never_short_and_have_their_costs() {
     let ended = start("--keys 5 --count 300 --brokers 1 --output json --seed 7").end();
     assert_eq!(ended.code, Some(0), "{}", ended.stderr);
     let report = ended.report();
@@ -31,7 +42,6 @@ fn a_pass_alone_is_short_on_a_broker_and_the_others_are_not() {
         assert_eq!((&listings[way]["short"], &listings[way]["double"]), (&json!(0), &json!(0)), "{way}");
     }
     assert_eq!(listings["quorum"]["old"], json!(0));
-    assert!(listings["naive"]["short"].as_u64().unwrap() > 0, "{listings}");
     let reads = listings["leader"]["leader_reads_per_listing"].as_f64().unwrap();
     // The few unknown listings may have made fewer requests. One additional request per listing would still show.
     for (way, want, why) in [

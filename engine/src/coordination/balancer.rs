@@ -26,7 +26,7 @@ mod sweep;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,7 +39,7 @@ use self::catalog::OwnCatalog;
 use self::claims::{Answers, Claims};
 use self::election::Election;
 use self::hints::Hints;
-use self::map::Place;
+use self::listings::ListedSeats;
 use self::messages::{Message, Messages, PLACER_SUBJECT, subject_of};
 pub use self::messages::{SUBJECT, announce_end};
 use self::placer::Placer;
@@ -227,7 +227,7 @@ enum BackgroundResult {
     /// A listing for the placer of this term.
     Seats {
         term: u64,
-        places: Result<HashMap<String, Place>, Error>,
+        listed: Result<ListedSeats, Error>,
     },
     /// Every claim of a burst has sent its answer.
     BurstEnded,
@@ -384,7 +384,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     fn react(&mut self, event: BackgroundResult) {
         match event {
             BackgroundResult::Names(names) => self.found_names(names),
-            BackgroundResult::Seats { term, places } => self.found_seats(term, places),
+            BackgroundResult::Seats { term, listed } => self.found_seats(term, listed),
             BackgroundResult::BurstEnded => {}
             BackgroundResult::Ended { seat, ended } => self.ended(seat, ended),
             BackgroundResult::Sent => self.messages_in_flight -= 1,

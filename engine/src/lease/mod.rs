@@ -261,6 +261,11 @@ impl<S: Store> Leases<S> {
         self.counted(Family::List, listing).await
     }
 
+    /// The time of the broker that stamps the leases of a class, in one request.
+    pub(crate) async fn broker_time(&self, class: &str) -> Result<Timestamp, Unknown> {
+        self.inner.bucket_of(class).clock().await
+    }
+
     /// The names of a class that have a record, in one request: all live leases, and leases that ended
     /// less than their bucket's age ago.
     ///

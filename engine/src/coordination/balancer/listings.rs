@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use coordproto::record::lease::node_of;
+use futures_util::future::{TryFutureExt, try_join};
 
 use super::map::{Catalogs, Place, SeatMap, SeatState};
 use super::placer::Placer;
@@ -14,7 +15,6 @@ use super::{BackgroundResult, Balancer, Workload};
 use crate::backoff::Backoff;
 use crate::coordination::{Coordination, Error};
 use crate::env::Instant;
-use crate::lease::LeaseView;
 use crate::store::Store;
 
 /// The first pause between two listings. It doubles up to a sweep while they do not help.
@@ -26,18 +26,31 @@ const PAUSE_FACTOR: u32 = 20;
 /// How long orders wait for a listing. After that, refused claims are better than none.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
+/// How long after the end of a silent holder's leases the placer lists. A sweep has usually freed its seats by then.
+const LISTING_DELAY_AFTER_END: Duration = Duration::from_secs(2);
+
 /// After this many failed listings in a row, the placer lets another node try.
 const FAILURES_MAX: u32 = 3;
 
 /// The listings of one placer.
 pub(super) struct Listings {
     under_way: Option<RunningListing>,
-    /// When the last one ended, and when the next may begin.
-    ended_at: Instant,
+    /// When the next one may begin.
     pub(super) next_at: Instant,
+    /// Those of the last answer.
+    lease_ends: LeaseEnds,
     /// How many there were since the map was last beyond doubt, and how many in a row have failed.
     in_a_row: u32,
     failures: u32,
+}
+
+/// For each holder, when its last lease ends without a renewal.
+type LeaseEnds = HashMap<String, Instant>;
+
+/// The answer of a listing.
+pub(super) struct ListedSeats {
+    places: HashMap<String, Place>,
+    lease_ends: LeaseEnds,
 }
 
 struct RunningListing {
@@ -48,7 +61,7 @@ struct RunningListing {
 
 impl Listings {
     pub(super) fn starting_at(first: Instant) -> Listings {
-        Listings { under_way: None, ended_at: first, next_at: first, in_a_row: 0, failures: 0 }
+        Listings { under_way: None, next_at: first, lease_ends: LeaseEnds::new(), in_a_row: 0, failures: 0 }
     }
 
     pub(super) fn note(&mut self, seat: &str, place: &Place) {
@@ -67,17 +80,32 @@ impl Listings {
 }
 
 impl Placer {
-    /// Whether the map may show a holder for a seat that is free.
-    fn is_in_doubt(&self, present: &BTreeSet<String>, ttl: Duration, now: Instant) -> bool {
-        let Some(map) = &self.map else { return true };
-        // The presence of a dead node ends before this. So that node lives, but its messages are lost.
-        let is_long_ago = |at: Instant| now.since(at.max(self.listings.ended_at)) >= ttl + 2 * SWEEP_INTERVAL;
-        map.holders().into_iter().any(|(node, held)| match self.members.get(node) {
-            // A claim was refused, or a report was lost.
-            Some(member) if member.is_live() => member.order.is_none() && member.status.held < held,
-            Some(member) => member.status.about.withdrawn || is_long_ago(member.heard_at),
-            None => !present.contains(node) || is_long_ago(self.listings.ended_at),
-        })
+    /// The nodes that may not hold all the seats that the map shows for them.
+    fn doubted_holders(&self, present: &BTreeSet<String>, ttl: Duration, now: Instant) -> Vec<&str> {
+        let is_doubted = |node: &str, held: usize| {
+            // A presence can go on without its seats: the next process has the same name, or a report of a release is lost.
+            let listed_end = self.listings.lease_ends.get(node);
+            let has_listed_lease = listed_end.is_some_and(|end| now < *end + LISTING_DELAY_AFTER_END);
+            match self.members.get(node) {
+                // A claim was refused, or a report was lost.
+                Some(member) if member.is_live() => member.order.is_none() && member.status.held < held,
+                Some(member) => {
+                    // It may have renewed its seats until its next report was due.
+                    let has_reported_lease = member.status.held >= held && now < member.heard_at + SWEEP_INTERVAL + ttl;
+                    member.status.about.withdrawn || !(has_reported_lease || has_listed_lease)
+                }
+                None => !present.contains(node) || !has_listed_lease,
+            }
+        };
+        let holders = self.map.iter().flat_map(SeatMap::holders);
+        holders.filter(|(node, held)| is_doubted(node, *held)).map(|(node, _)| node).collect()
+    }
+
+    /// The time until the next listing can find that the leases of a doubted holder have ended.
+    fn time_to_next_end(&self, present: &BTreeSet<String>, ttl: Duration, now: Instant) -> Option<Duration> {
+        let doubted = self.doubted_holders(present, ttl, now);
+        let ends = doubted.into_iter().filter_map(|node| self.listings.lease_ends.get(node));
+        ends.filter(|end| now < **end).min().map(|end| end.since(now))
     }
 }
 
@@ -88,7 +116,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if now < placer.listings.next_at {
             return;
         }
-        if !placer.is_in_doubt(&self.present_nodes, self.fleet.lease_ttl(), now) {
+        if placer.map.is_some() && placer.doubted_holders(&self.present_nodes, self.fleet.lease_ttl(), now).is_empty() {
             placer.listings.in_a_row = 0;
             return;
         }
@@ -106,19 +134,20 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let unhinted = placer.map.is_none().then_some(catalogs);
         let fleet = self.fleet.clone();
         self.background.push(Box::pin(async move {
-            BackgroundResult::Seats { term, places: Box::pin(read_places(&fleet, unhinted)).await }
+            BackgroundResult::Seats { term, listed: Box::pin(list_seats(&fleet, unhinted)).await }
         }));
     }
 
-    pub(super) fn found_seats(&mut self, term: u64, places: Result<HashMap<String, Place>, Error>) {
+    pub(super) fn found_seats(&mut self, term: u64, listed: Result<ListedSeats, Error>) {
         let now = self.env.now();
         let Some(placer) = self.placer.as_mut().filter(|placer| placer.term == term) else { return };
         let Some(RunningListing { began, changes }) = placer.listings.under_way.take() else { return };
         let backoff = Backoff::new(FIRST_PAUSE, SWEEP_INTERVAL).limit(placer.listings.in_a_row);
-        let mut pause = backoff.max(now.since(began) * PAUSE_FACTOR).min(SWEEP_INTERVAL);
+        let least_pause = (now.since(began) * PAUSE_FACTOR).min(SWEEP_INTERVAL);
         placer.listings.in_a_row += 1;
-        match places {
-            Ok(places) => {
+        let pause = match listed {
+            Ok(ListedSeats { places, lease_ends }) => {
+                placer.listings.lease_ends = lease_ends;
                 let catalogs = placer.live_catalogs();
                 let map = match &mut placer.map {
                     Some(map) => {
@@ -131,14 +160,15 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
                     map.note(&seat, place);
                 }
                 placer.listings.failures = 0;
+                let next_end = placer.time_to_next_end(&self.present_nodes, self.fleet.lease_ttl(), now);
+                next_end.map_or(backoff, |next_end| next_end.min(backoff)).max(least_pause)
             }
             Err(error) => {
                 tracing::debug!(%error, "seat_sweep_skipped");
                 placer.listings.failures += 1;
-                pause *= placer.listings.failures;
+                backoff.max(least_pause) * placer.listings.failures
             }
-        }
-        placer.listings.ended_at = now;
+        };
         placer.listings.next_at = now + pause;
         if placer.listings.failures >= FAILURES_MAX {
             return self.resign_as_unfit();
@@ -148,19 +178,32 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 }
 
 /// Lists the held seats. Also reads the hints of the other seats of `unhinted`.
-async fn read_places<S: Store>(
-    fleet: &Coordination<S>,
-    unhinted: Option<Catalogs>,
-) -> Result<HashMap<String, Place>, Error> {
-    let place_of = |lease: LeaseView| {
-        let seat = lease.resource.name().strip_prefix("seat:")?.to_owned();
-        Some((seat, Place { node: node_of(&lease.owner).to_owned(), state: SeatState::Held }))
-    };
-    let mut places: HashMap<_, _> = fleet.list("seat").await?.into_iter().filter_map(place_of).collect();
-    let Some(catalogs) = unhinted else { return Ok(places) };
+async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<Catalogs>) -> Result<ListedSeats, Error> {
+    let broker_time = fleet.0.leases.broker_time("seat").map_err(Error::from);
+    let (leases, broker_time) = try_join(fleet.list("seat"), broker_time).await?;
+    let now = fleet.env().now();
+    let mut places = HashMap::with_capacity(leases.len());
+    let mut lease_ends = LeaseEnds::new();
+    for lease in &leases {
+        let Some(seat) = lease.resource.name().strip_prefix("seat:") else { continue };
+        let node = node_of(&lease.owner);
+        let time_left = Duration::try_from(broker_time.duration_until(lease.deadline)).unwrap_or_default();
+        // The limit keeps a wrong clock from delaying the next listing.
+        let end = now + time_left.min(fleet.lease_ttl());
+        lease_ends.entry(node.to_owned()).and_modify(|latest| *latest = end.max(*latest)).or_insert(end);
+        places.insert(seat.to_owned(), Place { node: node.to_owned(), state: SeatState::Held });
+    }
+    if let Some(catalogs) = unhinted {
+        add_hints(fleet, &catalogs, &mut places).await;
+    }
+    Ok(ListedSeats { places, lease_ends })
+}
+
+/// Adds the last holders of the seats that `places` lacks.
+async fn add_hints<S: Store>(fleet: &Coordination<S>, catalogs: &Catalogs, places: &mut HashMap<String, Place>) {
     let seats: Vec<&str> = catalogs.by_digest.values().flat_map(|it| it.seats()).map(|(seat, _)| seat).collect();
     if seats.iter().all(|seat| places.contains_key(*seat)) {
-        return Ok(places);
+        return;
     }
     match fleet.0.leases.hints(&seats).await {
         Ok(hints) => {
@@ -171,5 +214,4 @@ async fn read_places<S: Store>(
         // Without hints the seats may go to other nodes than before.
         Err(error) => tracing::debug!(%error, "placement_hints_unread"),
     }
-    Ok(places)
 }

@@ -261,6 +261,22 @@ async fn replacement_of_a_dead_process_takes_only_its_shards() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn shards_of_a_dead_process_move_although_a_silent_one_takes_its_name() {
+    // One of them is the placer.
+    for (dead, name) in HEALTHY.into_iter().enumerate() {
+        let group = Group::new();
+        let mut members = Vec::from(group.three_with(12).await);
+        group.crash(members.remove(dead));
+        let next_life = async {
+            let member = group.join(name, 0).await;
+            member.link.lose_messages(|_| true);
+            std::future::pending().await
+        };
+        group.beside(next_life, group.until_worked(12, TTL + SECOND * 7)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn shards_move_although_a_third_of_the_messages_are_lost() {
     for seed in 0..10 {
         let group = Group::new();

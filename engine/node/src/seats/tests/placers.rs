@@ -37,9 +37,10 @@ async fn release_whose_message_is_lost_is_found_by_rare_listings() {
     n1.counted.take_records_read("seat");
     fleet.env.sleep(600 * SECOND).await;
     let read = n1.counted.take_records_read("seat");
-    assert!((20..=12 * 2 * 20).contains(&read), "{read} records in ten minutes");
+    // One listing in each TTL.
+    assert!((20..=14 * 2 * 20).contains(&read), "{read} records in ten minutes");
     held.pop().unwrap().release().await.unwrap();
-    fleet.shared(&[("n1", 10)], 62 * SECOND).await;
+    fleet.shared(&[("n1", 10)], TTL + SWEEP).await;
 }
 
 #[tokio::test(start_paused = true)]

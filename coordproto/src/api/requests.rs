@@ -327,6 +327,9 @@ pub struct ConsumerConfig {
     pub deliver_subject: Option<String>,
     /// Which messages it starts with.
     pub deliver_policy: DeliverPolicy,
+    /// The first sequence, for [`DeliverPolicy::ByStartSequence`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub opt_start_seq: Option<u64>,
     /// Whether deliveries are acknowledged.
     pub ack_policy: AckPolicy,
     /// How long an acknowledgement may take before the message is delivered again.
@@ -367,6 +370,7 @@ impl ConsumerConfig {
             durable_name: None,
             deliver_subject: Some(deliver_subject),
             deliver_policy: DeliverPolicy::LastPerSubject,
+            opt_start_seq: None,
             ack_policy: AckPolicy::None,
             ack_wait: Duration::ZERO,
             max_deliver: -1,
@@ -398,6 +402,7 @@ impl ConsumerConfig {
             durable_name: Some(name.to_owned()),
             deliver_subject: None,
             deliver_policy: DeliverPolicy::All,
+            opt_start_seq: None,
             ack_policy: AckPolicy::Explicit,
             ack_wait,
             max_deliver: -1,
@@ -424,6 +429,8 @@ pub enum DeliverPolicy {
     All,
     /// The last message of every subject.
     LastPerSubject,
+    /// Those from [`ConsumerConfig::opt_start_seq`] on.
+    ByStartSequence,
 }
 
 /// Whether a consumer's deliveries are acknowledged.

@@ -8,7 +8,7 @@ use async_nats::header::NATS_LAST_CONSUMER;
 use async_nats::{Message, Subject};
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::api::requests::{self, ConsumerConfig, PASS_HEARTBEAT};
+use coordproto::api::requests::{self, ConsumerConfig, DeliverPolicy, PASS_HEARTBEAT};
 use coordproto::api::verdict;
 
 use super::connection::Jetstream;
@@ -74,11 +74,38 @@ impl Jetstream {
     /// # Errors
     /// As [`Jetstream::create_consumer`]. No consumer is left behind.
     pub async fn pass(&self, stream: &str, filter: &str, values: Values, by: Instant) -> Result<KeyScan, Unknown> {
+        let adapt = |config| ConsumerConfig { headers_only: values == Values::Without, ..config };
+        self.start_scan(stream, filter, adapt, Duration::ZERO, by).await
+    }
+
+    /// As [`Jetstream::pass`], of all records after sequence `after`. The broker may need `counting_time` to count them. A stale
+    /// member begins earlier.
+    pub(crate) async fn scan_after(
+        &self,
+        stream: &str,
+        after: u64,
+        counting_time: Duration,
+        by: Instant,
+    ) -> Result<KeyScan, Unknown> {
+        let adapt = |config| ConsumerConfig {
+            deliver_policy: DeliverPolicy::ByStartSequence,
+            opt_start_seq: Some(after.saturating_add(1)),
+            ..config
+        };
+        self.start_scan(stream, ">", adapt, counting_time, by).await
+    }
+
+    async fn start_scan(
+        &self,
+        stream: &str,
+        filter: &str,
+        adapt: impl Fn(ConsumerConfig) -> ConsumerConfig + Copy,
+        counting_time: Duration,
+        by: Instant,
+    ) -> Result<KeyScan, Unknown> {
         loop {
-            match self
-                .open_pass(stream, filter, values, by.min(self.env().now() + self.distance().allow(OPENING, 4)))
-                .await
-            {
+            let attempt_by = by.min(self.env().now() + self.distance().allow(OPENING, 4) + counting_time);
+            match self.try_start_scan(stream, filter, adapt, attempt_by).await {
                 Err(unknown)
                     if matches!(unknown.cause, Cause::Timeout | Cause::Leaderless) && self.env().now() < by => {}
                 opened => return opened,
@@ -86,12 +113,16 @@ impl Jetstream {
         }
     }
 
-    async fn open_pass(&self, stream: &str, filter: &str, values: Values, by: Instant) -> Result<KeyScan, Unknown> {
+    async fn try_start_scan(
+        &self,
+        stream: &str,
+        filter: &str,
+        adapt: impl Fn(ConsumerConfig) -> ConsumerConfig,
+        by: Instant,
+    ) -> Result<KeyScan, Unknown> {
         let deliveries = Deliveries::subscribe(self, "pass", stream, filter, by).await?;
-        let config = ConsumerConfig {
-            headers_only: values == Values::Without,
-            ..ConsumerConfig::pass(deliveries.consumer().to_owned(), deliveries.inbox().to_owned(), filter, ORPHAN)
-        };
+        let name = deliveries.consumer().to_owned();
+        let config = adapt(ConsumerConfig::pass(name, deliveries.inbox().to_owned(), filter, ORPHAN));
         let to_deliver = self.create_consumer(stream, &config, by).await?;
         Ok(KeyScan { deliveries, to_deliver })
     }

@@ -1,6 +1,6 @@
 //! Reads a page of a stream with one request for each record, so that the broker does not count the rest.
 //!
-//! See "Buckets full of finished records" in `docs/internals/listings.md`. Tests: here, and `tests/tests/cluster/sizes.rs`.
+//! See "Reading by sequence" in `docs/internals/listings.md`. Tests: here, and `tests/tests/cluster/sizes.rs`.
 
 use async_nats::{Message, Subject};
 use coordproto::answer::{Landing, Unknown};

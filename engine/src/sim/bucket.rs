@@ -298,8 +298,11 @@ impl Bucket for SimBucket {
     }
 
     async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<Scan, Unknown> {
-        let opened = Scan::open(self.clone(), filter.clone(), values, by).boxed().await;
-        opened.map_err(|cause| Unknown::settled("create consumer", self.name(), cause))
+        Scan::open(self.clone(), filter.clone(), values, 0, by).boxed().await
+    }
+
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<Scan, Unknown> {
+        Scan::open(self.clone(), Filter::every(), Values::With, after, by).boxed().await
     }
 
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {

@@ -12,7 +12,7 @@ use super::bucket::SimBucket;
 use super::link::{Pending, Reply};
 use super::{Health, Net};
 use crate::env::Instant;
-use crate::store::memory::selects;
+use crate::store::memory::delivered_key;
 use crate::store::{Bucket, Delivery, KeyScan, Values};
 
 /// After this time without a heartbeat, a scan has lost its consumer.
@@ -47,12 +47,12 @@ impl Net {
 
     fn feed(&mut self, group: usize, Consumer { member, filter, cursor, reply }: &mut Consumer) -> u64 {
         let state = &self.replica(group, *member).state;
-        let new = state.by_revision.range(*cursor + 1..).filter(|(_, key)| selects(filter, key));
+        let new = state.by_revision.range(*cursor + 1..).filter(|(_, key)| filter.selects(key.as_str()));
         let new: Vec<_> = new.map(|(_, key)| (key.clone(), state.records[key].clone())).collect();
         let count = new.len() as u64;
         for ((key, version), pending) in new.into_iter().zip((0..count).rev()) {
             *cursor = version.revision;
-            reply.send(self, *member, key.clone(), Some(Delivery { key: Some(key), version, pending }));
+            reply.send(self, *member, key.clone(), Some(Delivery { key: delivered_key(key), version, pending }));
         }
         count
     }
@@ -72,8 +72,15 @@ impl Net {
 }
 
 impl Scan {
-    pub(super) async fn open(bucket: SimBucket, filter: Filter, values: Values, by: Instant) -> Result<Scan, Cause> {
-        let (reply, deliveries) = bucket.link.request(&format!("scan {} {filter}", bucket.name()))?;
+    pub(super) async fn open(
+        bucket: SimBucket,
+        filter: Filter,
+        values: Values,
+        after: u64,
+        by: Instant,
+    ) -> Result<Scan, Unknown> {
+        let unknown = |cause| Unknown::settled("create consumer", bucket.name(), cause);
+        let (reply, deliveries) = bucket.link.request(&format!("scan {} {filter}", bucket.name())).map_err(unknown)?;
         let (group, created) = (bucket.group, std::sync::OnceLock::new());
         let create = move |net: &mut Net, own, opened: &Reply<u64>| {
             let up: Vec<_> = (0..net.health.len()).filter(|member| net.health[*member] == Health::Up).collect();
@@ -85,14 +92,14 @@ impl Scan {
                 return;
             };
             let to_deliver = *created.get_or_init(|| {
-                let mut consumer = Consumer { member, filter: filter.clone(), cursor: 0, reply: reply.clone() };
+                let mut consumer = Consumer { member, filter: filter.clone(), cursor: after, reply: reply.clone() };
                 let count = net.feed(group, &mut consumer);
                 net.groups[group].consumers.push(consumer);
                 count
             });
             opened.send(net, member, "created", to_deliver);
         };
-        let to_deliver = bucket.link.repeat("create consumer", by, create, |_| Ok(())).await?;
+        let to_deliver = bucket.link.repeat("create consumer", by, create, |_| Ok(())).await.map_err(unknown)?;
         Ok(Scan { bucket, values, to_deliver, deliveries })
     }
 }

@@ -99,7 +99,6 @@ mod tests {
     use crate::slots::Settings;
     use crate::store::faulty::{Fault, Verb};
     use crate::store::listing::cursor::PAGE_RECORDS;
-    use crate::store::listing::large::LARGE;
     use crate::store::memory::{Memory, MemoryBucket};
     use crate::store::scripted::Scripted;
 
@@ -134,26 +133,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_copy_with_holes_in_all_closing_rounds_ends_only_under_one_leader() {
-        for has_elections in [false, true] {
+    async fn copy_beside_a_busy_key_follows_its_writes_or_is_unknown() {
+        const STEP: Duration = Duration::from_millis(1);
+        for (scan, keeps_up) in [(Fault::None, true), (Fault::Slow(STEP * 10), false)] {
             let b = Scripted::new().await;
-            let step = Duration::from_millis(1);
-            let records = Vec::from_iter((0..LARGE as usize).map(|number| record(number, "old")));
-            fill(&b.raw, &records, b.raw.deadline()).await.unwrap();
-            let mut cursor = Cursor::default();
-            (cursor.after, cursor.read) = (LARGE, b.faulty.standing(b.raw.deadline()).await.unwrap().records);
-            b.befalls(Verb::Drain, [Fault::Delay(step * 10); 4]);
+            b.befalls(Verb::Drain, [Fault::Delay(STEP * 10); 2]);
+            b.befalls(Verb::Put, [Fault::Delay(STEP * 10); 1000]);
+            b.befalls(Verb::KeyScan, [scan]);
             let rewrites = async {
-                for _ in 0..100 {
+                for _ in 0..60_000 {
                     b.put(Write::Removal).await;
-                    if has_elections {
-                        b.store.elect(jiff::SignedDuration::ZERO);
-                    }
-                    b.raw.env().sleep(step).await;
+                    b.raw.env().sleep(STEP).await;
                 }
             };
-            let next = tokio::join!(page(&b.faulty, cursor), rewrites).0.unwrap().1;
-            assert_eq!(next.is_some(), has_elections);
+            let copied = tokio::select! {
+                copied = page(&b.faulty, Cursor::default()) => copied,
+                () = rewrites => panic!("the copy has no deadline"),
+            };
+            let ended = copied.map(|(_, next)| next.is_none()).map_err(|unknown| unknown.cause);
+            assert_eq!(ended, if keeps_up { Ok(true) } else { Err(Cause::Timeout) });
+            assert!(b.calls.lock().contains(&Verb::KeyScan));
         }
     }
 

@@ -212,6 +212,11 @@ impl<B: Bucket> Bucket for Counting<B> {
             .inspect(|scan| self.counters.records(filter.as_str(), scan.to_deliver()))
     }
 
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<B::KeyScan, Unknown> {
+        self.counters.pass.fetch_add(1, Ordering::Relaxed);
+        self.below.scan_after(after, by).await.inspect(|scan| self.counters.records(">", scan.to_deliver()))
+    }
+
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
         names.iter().for_each(|name| self.counters.records(name, 1));

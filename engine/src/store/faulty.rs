@@ -464,6 +464,12 @@ impl<B: Bucket> Bucket for Faulty<B> {
         Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
     }
 
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<FaultyPass<B::KeyScan>, Unknown> {
+        let fault = self.fault(Verb::KeyScan, ">").await;
+        let below = self.ask(fault, "pass", ">", self.below.scan_after(after, by)).await?;
+        Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
+    }
+
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
         let about = names.join(" ");
         let fault = self.fault(Verb::Copy, &about).await;

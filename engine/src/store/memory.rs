@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::state::SavedRecords;
-pub(crate) use self::state::{State, selects};
+pub(crate) use self::state::{State, delivered_key};
 use super::{
     Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write,
     check_value,
@@ -236,12 +236,18 @@ impl Bucket for MemoryBucket {
 
     async fn pass(&self, filter: &Filter, values: Values, _by: Instant) -> Result<MemoryPass, Unknown> {
         let (began, to_deliver, changed) = self.with(|state, _| {
-            let to_deliver = state.records.keys().filter(|key| selects(filter, key)).count() as u64;
+            let to_deliver = state.records.keys().filter(|key| filter.selects(key.as_str())).count() as u64;
             (*state.last.borrow(), to_deliver, state.last.subscribe())
         });
         let bucket = self.clone();
         let filter = filter.clone();
         Ok(MemoryPass { bucket, filter, values, to_deliver, pending: to_deliver, began, cursor: 0, changed })
+    }
+
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<MemoryPass, Unknown> {
+        let scan = self.pass(&Filter::every(), Values::With, by).await?;
+        let to_deliver = self.with(|state, _| state.by_revision.range(after + 1..).count() as u64);
+        Ok(MemoryPass { to_deliver, pending: to_deliver, cursor: after, ..scan })
     }
 
     async fn copy(&self, names: &[&str], _by: Instant) -> Result<Copy, Unknown> {
@@ -347,7 +353,7 @@ impl KeyScan for MemoryPass {
             let cursor = self.cursor;
             let found = self.bucket.with(|state, _| {
                 let mut after = state.by_revision.range(cursor + 1..);
-                let (_, key) = after.find(|(_, key)| selects(&self.filter, key))?;
+                let (_, key) = after.find(|(_, key)| self.filter.selects(key.as_str()))?;
                 let version = state.records[key].clone();
                 let key = key.clone();
                 // A record rewritten during the scan is behind its end, and no longer counted.
@@ -355,7 +361,7 @@ impl KeyScan for MemoryPass {
                     && state
                         .by_revision
                         .range(version.revision + 1..=self.began)
-                        .any(|(_, key)| selects(&self.filter, key));
+                        .any(|(_, key)| self.filter.selects(key.as_str()));
                 Some((key, version, left))
             });
             if let Some((key, mut version, left)) = found {
@@ -364,7 +370,7 @@ impl KeyScan for MemoryPass {
                 if self.values == Values::Without {
                     version.value = version.value.map(|_| Bytes::new());
                 }
-                return Ok(Delivery { key: Some(key), version, pending: self.pending });
+                return Ok(Delivery { key: delivered_key(key), version, pending: self.pending });
             }
             let timeout = |_| Unknown::settled("pass", format!("{} {}", self.bucket.name, self.filter), Cause::Timeout);
             let changed = self.bucket.clock.env.within(by, self.changed.changed()).await.map_err(timeout)?;

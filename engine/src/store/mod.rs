@@ -195,7 +195,7 @@ pub struct ReplicaSnapshot {
 /// One record that a scan delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
-    /// Its key; `None` for a key of another writer's format.
+    /// Its key; `None` for a barrier, and for a key of another writer's format.
     pub key: Option<Key>,
     /// The record's version.
     pub version: Version,
@@ -311,6 +311,9 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         values: Values,
         by: Instant,
     ) -> impl Future<Output = Result<Self::KeyScan, Unknown>> + Send;
+
+    /// Starts a scan of all records after sequence `after`, with their values. A stale member may begin earlier.
+    fn scan_after(&self, after: u64, by: Instant) -> impl Future<Output = Result<Self::KeyScan, Unknown>> + Send;
 
     /// A batched direct get: one member's records under these keys and filters at one instant. One request, without a leader or a consumer. The member
     /// may be stale, and may lack live keys.

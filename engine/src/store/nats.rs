@@ -603,6 +603,12 @@ impl Bucket for NatsBucket {
         Ok(NatsPass { bucket: self.clone(), pass })
     }
 
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<NatsPass, Unknown> {
+        let pass = self.jetstream.scan_after(&self.stream, after, self.counting_time(), by).await;
+        let pass = pass.map_err(|unknown| self.name_loss(unknown))?;
+        Ok(NatsPass { bucket: self.clone(), pass })
+    }
+
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
         let subjects: Vec<Subject> = names.iter().map(|name| self.subject(name)).collect();
         match self.jetstream.last_many(&self.stream, &subjects, by).await.map_err(|unknown| self.name_loss(unknown))? {

@@ -13,7 +13,6 @@ use super::{Bucket, BucketSpec, Expect, Put, Store, Write};
 use crate::env::Env;
 
 pub(super) struct Scripted {
-    pub(super) store: Memory,
     pub(super) raw: MemoryBucket,
     pub(super) faulty: Faulty<MemoryBucket>,
     pub(super) key: Key,
@@ -44,7 +43,7 @@ impl Scripted {
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas };
         let raw = store.open(&spec).await.unwrap();
         let faulty = faults.open(&spec).await.unwrap();
-        Scripted { store, raw, faulty, key: Key::parse("k").unwrap(), script, calls }
+        Scripted { raw, faulty, key: Key::parse("k").unwrap(), script, calls }
     }
 
     /// Sets the faults of the next calls of a verb.

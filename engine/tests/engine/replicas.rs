@@ -6,7 +6,7 @@ use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Tail, Version};
 use engine::store::memory::{Memory, MemoryBucket};
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write, bulk};
+use engine::store::{Bucket, BucketSpec, Delivery, Expect, Put, ReadConsistency, Store, Write, bulk};
 use futures_util::FutureExt;
 use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
@@ -31,10 +31,17 @@ struct Replica {
 impl Replica {
     fn hide_from(&self, entries: &mut Vec<(Key, Version)>) {
         entries.retain(|(key, _)| !self.lost.lock().contains(key));
-        if self.catches_up_for.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+        if self.hides_rewritten() {
             entries.retain(|(key, _)| *key != rewritten());
+        }
+    }
+
+    fn hides_rewritten(&self) -> bool {
+        let left = self.catches_up_for.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        if left.is_ok() {
             write(&self.leader, &rewritten()).now_or_never().unwrap();
         }
+        left.is_ok()
     }
 }
 
@@ -52,6 +59,10 @@ impl Hooks for Replica {
     fn tail(&self, mut tail: Tail) -> Tail {
         self.hide_from(&mut tail.entries);
         tail
+    }
+
+    fn skips(&self, delivery: &Delivery) -> bool {
+        delivery.key == Some(rewritten()) && self.hides_rewritten()
     }
 }
 
@@ -146,13 +157,14 @@ async fn full_scan_and_mirror_need_a_replica_that_lost_as_many_records_as_were_p
 
 /// A backup and the listing of a bucket full of finished records share this reading.
 #[tokio::test(start_paused = true)]
-async fn reading_by_sequence_has_a_rewritten_key_unless_replicas_hide_it_behind_three_barriers() {
-    for hidden_behind_barriers in 0..=3 {
+async fn reading_by_sequence_has_a_rewritten_key_that_replicas_hide_behind_many_barriers() {
+    for hidden_behind_barriers in 0..=20 {
         let reader = reader_of(MIRRORED_KEYS).await;
         // The first reply comes before any barrier.
         reader.hooks.catches_up_for.store(hidden_behind_barriers + 1, Ordering::Relaxed);
         let (entries, next) = bulk::page(&reader, Cursor::default()).await.unwrap();
         assert_eq!(next, None);
-        assert_eq!(entries.iter().any(|(key, _)| *key == rewritten()), hidden_behind_barriers < 3);
+        assert!(entries.iter().any(|(key, _)| *key == rewritten()), "{hidden_behind_barriers}");
+        assert_eq!(reader.hooks.catches_up_for.load(Ordering::Relaxed), 0, "the replica has answered");
     }
 }

@@ -102,6 +102,7 @@ macro_rules! forward_bucket {
             $(fn $getter(&self, $($input: $input_type),*) -> $value;)*
             $(fn $request<'a>(&'a self, $($borrowed: &'a $borrowed_type,)* $($owned: $owned_type),*) -> BoxFuture<'a, $reply>;)*
             fn pass<'a>(&'a self, filter: &'a Filter, values: Values, by: Instant) -> BoxFuture<'a, Result<AnyScan, Unknown>>;
+            fn scan_after(&self, after: u64, by: Instant) -> BoxFuture<'_, Result<AnyScan, Unknown>>;
             fn copy<'a>(&'a self, names: &'a [&'a str], by: Instant) -> BoxFuture<'a, Result<Copy, Unknown>>;
             fn first_pages<'a>(&'a self, take: &'a mut (dyn FnMut(Tail) + Send), by: Instant) -> BoxFuture<'a, ()>;
         }
@@ -117,6 +118,10 @@ macro_rules! forward_bucket {
 
             fn pass<'a>(&'a self, filter: &'a Filter, values: Values, by: Instant) -> BoxFuture<'a, Result<AnyScan, Unknown>> {
                 Box::pin(async move { Ok(AnyScan(Box::new(Bucket::pass(self, filter, values, by).await?))) })
+            }
+
+            fn scan_after(&self, after: u64, by: Instant) -> BoxFuture<'_, Result<AnyScan, Unknown>> {
+                Box::pin(async move { Ok(AnyScan(Box::new(Bucket::scan_after(self, after, by).await?))) })
             }
 
             fn copy<'a>(&'a self, names: &'a [&'a str], by: Instant) -> BoxFuture<'a, Result<Copy, Unknown>> {
@@ -141,6 +146,10 @@ macro_rules! forward_bucket {
 
             async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<AnyScan, Unknown> {
                 self.0.pass(filter, values, by).await
+            }
+
+            async fn scan_after(&self, after: u64, by: Instant) -> Result<AnyScan, Unknown> {
+                self.0.scan_after(after, by).await
             }
 
             async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {

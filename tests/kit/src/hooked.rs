@@ -8,7 +8,9 @@ use coordproto::key::{Filter, Key};
 use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
 use coordproto::record::token_base::TermState;
 use engine::env::{Env, Instant};
-use engine::store::{Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, Store, Values, Write};
+use engine::store::{
+    Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write,
+};
 
 /// Each method is named after a request of [`Bucket`], and changes nothing by default.
 pub trait Hooks: Send + Sync + 'static {
@@ -37,6 +39,11 @@ pub trait Hooks: Send + Sync + 'static {
         tail
     }
 
+    /// Whether a scan skips this record.
+    fn skips(&self, _delivery: &Delivery) -> bool {
+        false
+    }
+
     fn term(&self, _bucket: &str, state: TermState) -> TermState {
         state
     }
@@ -53,7 +60,7 @@ pub trait Hooks: Send + Sync + 'static {
     }
 }
 
-/// A store or one of its buckets.
+/// A store, one of its buckets, or a scan.
 pub struct Hooked<T, H> {
     below: T,
     pub hooks: Arc<H>,
@@ -80,7 +87,7 @@ impl<S: Store, H: Hooks> Store for Hooked<S, H> {
 }
 
 impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
-    type KeyScan = B::KeyScan;
+    type KeyScan = Hooked<B::KeyScan, H>;
 
     fn name(&self) -> &str {
         self.below.name()
@@ -133,9 +140,14 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         Ok(self.hooks.index(self.name(), self.below.index(filter, by).await?))
     }
 
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
+    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<Self::KeyScan, Unknown> {
         let _call = self.hooks.call();
-        self.below.pass(filter, values, by).await
+        Ok(Hooked { below: self.below.pass(filter, values, by).await?, hooks: self.hooks.clone() })
+    }
+
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<Self::KeyScan, Unknown> {
+        let _call = self.hooks.call();
+        Ok(Hooked { below: self.below.scan_after(after, by).await?, hooks: self.hooks.clone() })
     }
 
     async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
@@ -183,5 +195,24 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
 
     fn notes(&self) -> &Notes {
         self.below.notes()
+    }
+}
+
+impl<S: KeyScan, H: Hooks> KeyScan for Hooked<S, H> {
+    fn to_deliver(&self) -> u64 {
+        self.below.to_deliver()
+    }
+
+    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+        loop {
+            let delivery = self.below.next(by).await?;
+            if !self.hooks.skips(&delivery) {
+                return Ok(delivery);
+            }
+        }
+    }
+
+    async fn end(self, by: Instant) -> Result<(), Unknown> {
+        self.below.end(by).await
     }
 }

@@ -1,17 +1,18 @@
 //! What a listing returns, proved by the leader's index or by a quorum: every key once, no older than its start.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Landing, Unknown};
+use coordproto::backup::Cursor;
 use coordproto::key::{Filter, Key};
 use engine::lease::Renew;
 use engine::store::counting::Counting;
 use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::listing::LIST_WITHIN;
-use engine::store::{Barrier, Bucket, Expect, Listing, Put, ReadConsistency, Store, Write};
+use engine::store::{Barrier, Bucket, Expect, Listing, Put, ReadConsistency, Store, Write, bulk};
 use engine::tasks;
 use futures_util::StreamExt;
 use futures_util::stream;
@@ -79,6 +80,43 @@ async fn refused<S: Store, B: Bucket>(t: &Fixture<S>, b: &B, gone: &Barrier) -> 
     .await
 }
 
+/// Rewrites each seat until the result is dropped, and notes its last acknowledged revision.
+fn keep_rewriting<B: Bucket>(bucket: &B, seats: &[String], acked: &Arc<Vec<AtomicU64>>) -> Vec<tasks::Task<()>> {
+    let rewrite = |(place, name): (usize, &String)| {
+        let (bucket, acked, name) = (bucket.clone(), acked.clone(), name.clone());
+        tasks::spawn(async move {
+            loop {
+                let revision = stored(&bucket, &name, value("v"), Expect::Any).await;
+                acked[place].store(revision, Ordering::SeqCst);
+                tokio::task::yield_now().await;
+            }
+        })
+    };
+    seats.iter().enumerate().map(rewrite).collect()
+}
+
+/// A backup and the listing of a bucket full of finished records share this reading.
+pub async fn a_copy_under_rewrites_has_every_key_and_no_old_value<S: Store>(t: Fixture<S>) {
+    let b = bucket(&t, None).await;
+    let seats = seat_names(20);
+    let acked: Arc<Vec<AtomicU64>> = Arc::new(fill(&b, &seats).await.into_iter().map(AtomicU64::new).collect());
+    let _rewriting = keep_rewriting(&b, &seats[..10], &acked);
+    for round in 0..50 {
+        let known: Vec<u64> = acked.iter().map(|revision| revision.load(Ordering::SeqCst)).collect();
+        let mut copy = BTreeMap::new();
+        let mut next = Some(Cursor::default());
+        while let Some(cursor) = next {
+            let entries;
+            (entries, next) = Box::pin(bulk::page(&b, cursor)).await.expect("nothing is failing");
+            copy.extend(entries);
+        }
+        assert_eq!(copy.len(), seats.len(), "round {round}");
+        for ((key, version), known) in copy.iter().zip(known) {
+            assert!(version.revision >= known, "round {round}: {key} at {}, {known} is known", version.revision);
+        }
+    }
+}
+
 /// Under constant rewrites every listing has each key once. A quorum listing has every write acknowledged before its
 /// barrier.
 pub async fn a_listing_under_rewrites_is_never_short_and_never_old<S: Store>(t: Fixture<S>) {
@@ -86,18 +124,7 @@ pub async fn a_listing_under_rewrites_is_never_short_and_never_old<S: Store>(t: 
     let seats_of_five = seat_names(5);
     let first = fill(&b, &seats_of_five).await;
     let acked: Arc<Vec<AtomicU64>> = Arc::new(first.into_iter().map(AtomicU64::new).collect());
-    let rewriting: Vec<_> = (0..3)
-        .map(|i| {
-            let (b, acked, name) = (b.clone(), acked.clone(), seats_of_five[i].clone());
-            tasks::spawn(async move {
-                loop {
-                    let revision = stored(&b, &name, value("v"), Expect::Any).await;
-                    acked[i].store(revision, Ordering::SeqCst);
-                    tokio::task::yield_now().await;
-                }
-            })
-        })
-        .collect();
+    let rewriting = keep_rewriting(&b, &seats_of_five[..3], &acked);
     let mut unknown = [0; 3];
     for round in 0..900 {
         let known: Vec<u64> = acked.iter().map(|revision| revision.load(Ordering::SeqCst)).collect();

@@ -2,9 +2,9 @@
 //!
 //! Any replica may serve a page, so an empty page does not prove the end of the bucket. And a key that is rewritten during the
 //! reading leaves a hole in the sequence, while its new record may lie beyond the last page. So the reader writes a barrier at
-//! the end, and reads on until it has passed that. If it met holes on the way, it writes another.
+//! the end, and reads on until it has passed that. It has every key once it gets there without a hole.
 //!
-//! Uses [`Bucket::page_after`]. Proof: "Backup and restore" in `docs/internals/cluster.md`. Tests: those of
+//! Uses [`Bucket::page_after`]. Proof: "Reading by sequence" in `docs/internals/listings.md`. Tests: those of
 //! [`bulk`](crate::store::bulk) and [`unfinished`](super::unfinished).
 
 use coordproto::answer::{Cause, Unknown};
@@ -13,15 +13,11 @@ use coordproto::key::Key;
 use coordproto::listing::{Head, Origin, Tail, Version};
 
 use super::LIST_WITHIN;
-use super::large::{head_if, is_large};
 use crate::env::Instant;
-use crate::store::{Bucket, back_off};
+use crate::store::{Bucket, KeyScan, back_off};
 
 /// The most records of one request.
 pub(in crate::store) const PAGE_RECORDS: usize = 1000;
-
-/// The most barriers that confirm the end of a reading while records keep being replaced.
-const CLOSING_BARRIERS_MAX: u32 = 3;
 
 /// How many records a reading may have beyond four times the bucket. With more, the writers are faster than the reader.
 const OVERRUN_RECORDS_MAX: u64 = 1_000_000;
@@ -91,11 +87,9 @@ pub(in crate::store) async fn next_page<B: Bucket>(bucket: &B, cursor: &mut Curs
         return Err(requests.unknown(Cause::Garbage("records that change faster than they are copied".into())));
     }
     let mut entries = Vec::new();
-    let mut last_barrier = None;
-    let mut barriers = 0;
-    // Whether a sequence was missing since the last barrier.
+    let mut barrier = None;
+    // Whether a sequence was missing since the barrier.
     let mut has_hole = false;
-    let mut head_before_last_barrier = None;
     loop {
         let tail = requests.page_after(cursor.after).await?;
         let after_before = cursor.after;
@@ -107,31 +101,18 @@ pub(in crate::store) async fn next_page<B: Bucket>(bucket: &B, cursor: &mut Curs
             }
             return Ok(RecordPage { entries, is_last: false });
         }
-        if let Some(barrier) = last_barrier {
-            if cursor.after < barrier {
-                requests.wait_for_replica(cursor.after, barrier).await?;
-                continue;
-            }
-            if !has_hole || barriers == CLOSING_BARRIERS_MAX {
-                break;
+        match barrier {
+            Some(barrier) if cursor.after >= barrier => break,
+            Some(barrier) => requests.wait_for_replica(cursor.after, barrier).await?,
+            None => {
+                // The replacement of every record that the reading has missed so far is below this barrier.
+                barrier = Some(requests.write_barrier().await?);
+                has_hole = false;
             }
         }
-        if barriers + 1 == CLOSING_BARRIERS_MAX {
-            head_before_last_barrier = head_if(bucket, is_large).await?;
-        }
-        // The replacement of every record that the reading has missed so far is below this barrier.
-        last_barrier = Some(requests.write_barrier().await?);
-        barriers += 1;
-        has_hole = false;
     }
-    // In a large bucket, a page ends at the leader's last sequence. A deposed leader may lack the record that replaced a hole,
-    // so the reading is complete only if the same leader still stores a write.
-    if has_hole && let Some(head) = head_before_last_barrier {
-        let barrier = requests.write_barrier().await?;
-        let still_leads = |later: Head| later.origin == head.origin && later.stream.last_seq >= barrier;
-        if !head_if(bucket, is_large).await?.is_some_and(still_leads) {
-            return Ok(RecordPage { entries, is_last: false });
-        }
+    if has_hole {
+        Box::pin(follow_to_barrier(bucket, cursor, &mut entries)).await?;
     }
     // Each of the leader's records was read, or was written since, or is the barrier. If it has more, a replica lacked some.
     let leader = bucket.standing(bucket.deadline()).await?;
@@ -143,20 +124,52 @@ pub(in crate::store) async fn next_page<B: Bucket>(bucket: &B, cursor: &mut Curs
     Ok(RecordPage { entries, is_last: true })
 }
 
+/// Follows the writes until it reaches a new barrier without a hole.
+///
+/// A busy key is rewritten several times between two pages, so further pages would have holes too. A consumer gets each
+/// version when it is stored.
+async fn follow_to_barrier<B: Bucket>(
+    bucket: &B,
+    cursor: &mut Cursor,
+    entries: &mut Vec<(Key, Version)>,
+) -> Result<(), Unknown> {
+    let mut scan = bucket.scan_after(cursor.after, bucket.env().now() + LIST_WITHIN).await?;
+    let by = bucket.deadline();
+    while bucket.env().now() < by {
+        let barrier = bucket.barrier(by).await?.revision;
+        let mut has_hole = false;
+        while cursor.after < barrier {
+            let delivery = scan.next(by).await?;
+            if delivery.version.revision > cursor.after {
+                has_hole |= take_record(cursor, delivery.key, delivery.version, entries);
+            }
+        }
+        if !has_hole {
+            return Ok(());
+        }
+    }
+    Err(Unknown::settled("copy", bucket.name(), Cause::Timeout))
+}
+
 /// Adds a replica's records to `entries`, and moves the cursor behind them. Returns whether a sequence was missing.
 fn take_records(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> bool {
     let mut has_hole = false;
-    let barrier = Key::barrier();
     cursor.read = cursor.read.saturating_add(tail.others);
     for (key, version) in tail.entries {
-        has_hole |= version.revision > cursor.after.saturating_add(1);
-        cursor.after = cursor.after.max(version.revision);
-        if key != barrier {
-            cursor.read = cursor.read.saturating_add(1);
-            entries.push((key, version));
-        }
+        has_hole |= take_record(cursor, Some(key), version, entries);
     }
     has_hole
+}
+
+/// As [`take_records`], for one record. One without a key is only counted.
+fn take_record(cursor: &mut Cursor, key: Option<Key>, version: Version, entries: &mut Vec<(Key, Version)>) -> bool {
+    let follows_hole = version.revision > cursor.after.saturating_add(1);
+    cursor.after = cursor.after.max(version.revision);
+    if key != Some(Key::barrier()) {
+        cursor.read = cursor.read.saturating_add(1);
+        entries.extend(key.map(|key| (key, version)));
+    }
+    follows_hole
 }
 
 /// A [`Cursor`] that a process keeps between readings, so that each one has only the changes since the last.

@@ -193,7 +193,12 @@ impl State {
     }
 }
 
+/// A scan delivers the barrier without its key, as on NATS.
+pub(crate) fn delivered_key(key: Key) -> Option<Key> {
+    (key != Key::barrier()).then_some(key)
+}
+
 /// Listings skip the barrier's key.
-pub(crate) fn selects(filter: &Filter, key: &Key) -> bool {
+fn selects(filter: &Filter, key: &Key) -> bool {
     *key != Key::barrier() && filter.selects(key.as_str())
 }

@@ -4,7 +4,7 @@
 //! for seconds at millions of keys. A large bucket is therefore read from a consumer, or in a *walk*: concurrent requests for
 //! single records.
 //!
-//! Uses [`crate::jetstream`]. See "Buckets full of finished records" in `docs/internals/listings.md`. Tests: in this file, and
+//! Uses [`crate::jetstream`]. See "Reading by sequence" in `docs/internals/listings.md`. Tests: in this file, and
 //! `tests/tests/cluster/sizes.rs`.
 
 use std::time::Duration;
@@ -160,8 +160,13 @@ impl NatsBucket {
         })
     }
 
-    /// Reads one batch, and how many records follow it. A resend would make the broker visit all keys again, so the request
-    /// first waits four times as long as that visit should take.
+    /// How much longer a request may take for which the broker visits all keys: four times what that visit should take.
+    pub(super) fn counting_time(&self) -> Duration {
+        let visited = self.notes().records().saturating_sub(VISITED_KEYS_MAX);
+        Duration::from_nanos(visited.saturating_mul(4 * VISIT_NANOS))
+    }
+
+    /// Reads one batch, and how many records follow it. An early resend would make the broker visit all keys again.
     pub(super) fn batch_after<'a>(
         &'a self,
         subject: &'a str,
@@ -169,14 +174,8 @@ impl NatsBucket {
         most: usize,
         by: Instant,
     ) -> impl Future<Output = Result<(Vec<Record>, u64), Unknown>> + Send + 'a {
-        let visited = if subject == ">" { self.notes().records().saturating_sub(VISITED_KEYS_MAX) } else { 0 };
-        self.jetstream.next_many(
-            &self.stream,
-            subject,
-            (after, most),
-            Duration::from_nanos(visited.saturating_mul(4 * VISIT_NANOS)),
-            by,
-        )
+        let counting_time = if subject == ">" { self.counting_time() } else { Duration::ZERO };
+        self.jetstream.next_many(&self.stream, subject, (after, most), counting_time, by)
     }
 
     /// Implements [`Bucket::first_pages`] with one consumer, so that the broker visits the keys only once. The caller reads the

@@ -26,7 +26,7 @@ const PAUSE_FACTOR: u32 = 20;
 /// How long orders wait for a listing. After that, refused claims are better than none.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// How long after the end of a silent holder's leases the placer lists. A sweep has usually freed its seats by then.
+/// How long after the end of a silent holder's lease the placer lists. A sweep has usually freed its seats by then.
 const LISTING_DELAY_AFTER_END: Duration = Duration::from_secs(2);
 
 /// After this many failed listings in a row, the placer lets another node try.
@@ -44,7 +44,7 @@ pub(super) struct Listings {
     failures: u32,
 }
 
-/// For each holder, when its last lease ends without a renewal.
+/// For each holder, when its first lease ends without a renewal. The others may belong to a later process of that name.
 type LeaseEnds = HashMap<String, Instant>;
 
 /// The answer of a listing.
@@ -88,7 +88,7 @@ impl Placer {
             let has_listed_lease = listed_end.is_some_and(|end| now < *end + LISTING_DELAY_AFTER_END);
             match self.members.get(node) {
                 // A claim was refused, or a report was lost.
-                Some(member) if member.is_live() => member.order.is_none() && member.status.held < held,
+                Some(member) if member.is_live() => !member.has_open_offer() && member.status.held < held,
                 Some(member) => {
                     // It may have renewed its seats until its next report was due.
                     let has_reported_lease = member.status.held >= held && now < member.heard_at + SWEEP_INTERVAL + ttl;
@@ -101,7 +101,7 @@ impl Placer {
         holders.filter(|(node, held)| is_doubted(node, *held)).map(|(node, _)| node).collect()
     }
 
-    /// The time until the next listing can find that the leases of a doubted holder have ended.
+    /// The time until the next listing can find that a lease of a doubted holder has ended.
     fn time_to_next_end(&self, present: &BTreeSet<String>, ttl: Duration, now: Instant) -> Option<Duration> {
         let doubted = self.doubted_holders(present, ttl, now);
         let ends = doubted.into_iter().filter_map(|node| self.listings.lease_ends.get(node));
@@ -190,7 +190,7 @@ async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<Catalogs
         let time_left = Duration::try_from(broker_time.duration_until(lease.deadline)).unwrap_or_default();
         // The limit keeps a wrong clock from delaying the next listing.
         let end = now + time_left.min(fleet.lease_ttl());
-        lease_ends.entry(node.to_owned()).and_modify(|latest| *latest = end.max(*latest)).or_insert(end);
+        lease_ends.entry(node.to_owned()).and_modify(|first| *first = end.min(*first)).or_insert(end);
         places.insert(seat.to_owned(), Place { node: node.to_owned(), state: SeatState::Held });
     }
     if let Some(catalogs) = unhinted {

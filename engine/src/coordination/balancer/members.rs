@@ -72,6 +72,11 @@ impl Member {
         self.order = Some(OpenOrder { order, silent_ticks: 0 });
     }
 
+    /// Whether it may still be claiming seats that the map shows as its own.
+    pub(super) fn has_open_offer(&self) -> bool {
+        self.order.as_ref().is_some_and(|open| !open.order.offer.is_empty())
+    }
+
     /// The order that the node has not confirmed.
     pub(super) fn unconfirmed_order(&self) -> Option<&OpenOrder> {
         self.order.as_ref().filter(|open| open.order.number != self.status.order)

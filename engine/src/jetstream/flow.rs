@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Cause;
+use coordproto::api::verdict::{Put, Refusal};
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use self::pressure::{Leader, Pressure, STARVED};
+use self::pressure::{FailureSeries, Leader, Pressure, STARVED};
 use super::counters::{KINDS, Kind};
 use super::roaming::STALLED_AFTER;
 use super::traffic::{Tally, Traffic};
@@ -176,6 +177,28 @@ impl Flow {
         Ok(permit)
     }
 
+    /// Notes the answer to a write that was `sent` to a stream.
+    pub(super) fn note_put(&self, stream: &str, put: &Put, sent: Instant) {
+        let now = self.env.now();
+        let stream = self.stream(stream);
+        let mut leader = stream.leader.lock();
+        let failures = leader.failures(true);
+        match put {
+            Put::Stored { .. } => failures.end(now),
+            // A leader without a quorum refuses each repeat of a write that it cannot commit.
+            Put::Refused(Refusal::Doubtful) if failures.is_recent(sent) => self.note_failure(failures, sent, None),
+            Put::Refused(_) => {}
+        }
+    }
+
+    fn note_failure(&self, failures: &mut FailureSeries, sent: Instant, any_reply_at: Option<Instant>) {
+        let now = self.env.now();
+        if failures.add(sent, any_reply_at, now) >= STALLED_AFTER {
+            failures.end(now);
+            self.stalled.notify_waiters();
+        }
+    }
+
     /// Stretches the wait before a request is repeated, while replies come but are slow.
     pub(super) fn patience(&self, usual: Duration) -> Duration {
         self.distance.allow(usual, 1) * (1 << self.pressure.lock().patience(self.env.now()))
@@ -239,7 +262,7 @@ impl Permit<'_> {
             let queued = if self.ticket.0 == Priority::Work { self.granted.since(self.asked) } else { Duration::ZERO };
             let now = self.flow.env.now();
             let mut leader = self.stream.leader.lock();
-            leader.note_reply(self.kind == Kind::Publish, now);
+            leader.note_reply(now);
             if self.ticket.0 == Priority::Work {
                 leader.reply_to_work(now.since(self.asked), now);
             }
@@ -260,19 +283,13 @@ impl Permit<'_> {
         if !is_unreached || !self.is_quick() {
             return;
         }
-        let now = self.flow.env.now();
         let any_reply_at = self.flow.pressure.lock().replied_at;
         let is_write = self.kind == Kind::Publish;
         // Busy brokers let reads of one stream starve, while they answer other requests.
         if !is_write && any_reply_at > Some(self.granted) {
             return;
         }
-        let mut leader = self.stream.leader.lock();
-        let failures = leader.failures(is_write);
-        if failures.add(self.granted, any_reply_at, now) >= STALLED_AFTER {
-            failures.end(now);
-            self.flow.stalled.notify_waiters();
-        }
+        self.flow.note_failure(self.stream.leader.lock().failures(is_write), self.granted, any_reply_at);
     }
 
     pub(super) fn timed_out(&self) {

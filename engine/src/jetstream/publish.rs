@@ -14,7 +14,7 @@ use coordproto::attempt::HEADER;
 
 use super::connection::Jetstream;
 use super::counters::{Kind, add};
-use super::request::{Call, headers_len, status, wire_len};
+use super::request::{Call, bucket_of_record, headers_len, status, wire_len};
 use crate::env::Instant;
 
 /// The options of a write. The default writes unconditionally.
@@ -104,7 +104,9 @@ impl Jetstream {
             }
             verdict::put(expect, status(message), reply)
         });
-        Ok(put.await?)
+        let put = put.await?;
+        self.flow().note_put(bucket_of_record(subject).unwrap_or_default(), &put, sent);
+        Ok(put)
     }
 
     /// Asks the leader for the revision of `subject`, 0 for none, with a write that it must refuse. It is sent once.

@@ -44,8 +44,8 @@ pub(super) struct Call<'a> {
 impl Call<'_> {
     /// The bucket of the request, or else its stream. Empty for other subjects.
     pub(super) fn stream(&self) -> &str {
-        match self.resource.strip_prefix("$KV.") {
-            Some(record) => record.split_once('.').map_or(record, |(bucket, _)| bucket),
+        match bucket_of_record(self.resource) {
+            Some(bucket) => bucket,
             None if self.is_message() || self.resource.starts_with("$JS.") => "",
             None => bucket_of(self.resource),
         }
@@ -95,6 +95,12 @@ impl Call<'_> {
 /// The bucket of a stream, or else the stream.
 pub(super) fn bucket_of(stream: &str) -> &str {
     stream.strip_prefix("KV_").unwrap_or(stream)
+}
+
+/// The bucket that stores a subject. `None` for the subject of no record.
+pub(super) fn bucket_of_record(subject: &str) -> Option<&str> {
+    let record = subject.strip_prefix("$KV.")?;
+    Some(record.split_once('.').map_or(record, |(bucket, _)| bucket))
 }
 
 /// The bytes of a message, without the protocol's own.

@@ -71,6 +71,11 @@ impl FailureSeries {
         *self = FailureSeries { ended_at: Some(now), span: None };
     }
 
+    /// Whether its last failure was just before `sent`.
+    pub(super) fn is_recent(&self, sent: Instant) -> bool {
+        self.span.as_ref().is_some_and(|span| sent.since(span.end) < SERIES_GAP_MAX)
+    }
+
     /// Adds a request that was `sent` and has failed now, and returns how long the series has lasted. `any_reply_at` is the time
     /// of the connection's last reply from any leader.
     pub(super) fn add(&mut self, sent: Instant, any_reply_at: Option<Instant>, now: Instant) -> Duration {
@@ -86,19 +91,16 @@ impl FailureSeries {
 #[derive(Default)]
 pub(super) struct Leader {
     pub(super) answered_at: Option<Instant>,
-    /// A leader that is cut off still answers reads for a while, so only a write ends this series.
+    /// A leader that is cut off still answers reads and refuses writes for a while, so only a stored write ends this series.
     failed_writes: FailureSeries,
     failed_reads: FailureSeries,
     work: Level,
 }
 
 impl Leader {
-    pub(super) fn note_reply(&mut self, is_write: bool, now: Instant) {
+    pub(super) fn note_reply(&mut self, now: Instant) {
         self.answered_at = Some(now);
         self.failed_reads.end(now);
-        if is_write {
-            self.failed_writes.end(now);
-        }
     }
 
     pub(super) fn failures(&mut self, is_write: bool) -> &mut FailureSeries {

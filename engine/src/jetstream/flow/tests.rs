@@ -134,15 +134,36 @@ async fn one_slow_bucket_among_fast_ones_is_an_overload_unless_only_bursts_are_s
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_write_that_times_out_is_a_stall_only_without_an_answered_one() {
+async fn long_write_that_times_out_is_a_stall_only_without_a_stored_one() {
     for answered in [0, 1] {
         let flow = Flow::new(Env::seeded(1));
         let writes = fill(&flow, "a", Kind::Publish, Priority::Renewal, 0);
         flow.env.sleep(STALLED_AFTER).await;
-        writes[..answered].iter().for_each(Permit::answered);
+        if answered > 0 {
+            flow.note_put("a", &Put::Stored { revision: 1, duplicate: false }, flow.env.now());
+        }
         let stalled = flow.stalled.notified();
         writes[answered].failed(&Cause::Timeout);
         assert_eq!(stalled.now_or_never().is_some(), answered == 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refused_repeats_are_a_stall_only_after_a_write_without_a_reply() {
+    let cases = [(true, Refusal::Doubtful, true), (false, Refusal::Doubtful, false), (true, Refusal::Newer(2), false)];
+    for (times_out, refusal, is_stall) in cases {
+        let flow = Flow::new(Env::seeded(1));
+        let stalled = flow.stalled.notified();
+        let writes = fill(&flow, "a", Kind::Publish, Priority::Renewal, 0);
+        if times_out {
+            writes[0].failed(&Cause::Timeout);
+        }
+        for repeat in &writes[1..=10] {
+            flow.env.sleep(STALLED_AFTER / 10).await;
+            repeat.answered();
+            flow.note_put("a", &Put::Refused(refusal), flow.env.now());
+        }
+        assert_eq!(stalled.now_or_never().is_some(), is_stall, "{refusal:?}");
     }
 }
 

@@ -21,6 +21,12 @@ const SLOWDOWN_MAX: usize = 8;
 /// The library has no event for an announcement. Looking at the last one sends nothing.
 const REMEMBER_EVERY: Duration = Duration::from_secs(1);
 
+/// How often a client dials to leave one server. Its addresses may include several names of that server.
+const LEAVING_DIALS_MAX: usize = 4;
+
+/// How often a leaving client looks whether it has a new connection.
+const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The servers among which a connection moves.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Roaming {
@@ -117,16 +123,76 @@ async fn leave_stalled(env: &Env, client: &Client, stalled: &Notify) {
     loop {
         stalled.notified().await;
         tracing::warn!(member = client.server_info().server_name, "broker_stalled");
-        if client.force_reconnect().await.is_err() {
+        let pause_ends = env.now() + STALLED_AFTER;
+        if let Ok(None) = env.within(pause_ends, leave_server(env, client)).await {
             return;
         }
-        env.sleep(STALLED_AFTER).await;
+        env.sleep_until(pause_ends).await;
     }
+}
+
+/// Reconnects until another server greets. `None` if the connection is closed.
+async fn leave_server(env: &Env, client: &Client) -> Option<()> {
+    let stalled_id = client.server_info().server_id;
+    let addresses = client.server_pool().await.ok()?.len();
+    for _ in 0..addresses.min(LEAVING_DIALS_MAX) {
+        let left_id = client.server_info().client_id;
+        client.force_reconnect().await.ok()?;
+        loop {
+            env.sleep(RECONNECT_POLL_INTERVAL).await;
+            let greeting = client.server_info();
+            if greeting.server_id != stalled_id {
+                return Some(());
+            }
+            if greeting.client_id != left_id {
+                break;
+            }
+        }
+    }
+    Some(())
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
     use super::*;
+    use crate::tasks::{self, Task};
+
+    /// A server on loopback that only greets, and answers pings. It serves one client at a time.
+    async fn server(id: &'static str, first_client_id: u64) -> (ServerAddr, Task<()>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string().parse().unwrap();
+        let serving = tasks::spawn(async move {
+            for client_id in first_client_id..first_client_id + 100 {
+                let (reader, mut writer) = listener.accept().await.unwrap().0.into_split();
+                let greeting = format!("INFO {{\"server_id\":\"{id}\",\"client_id\":{client_id}}}\r\n");
+                writer.write_all(greeting.as_bytes()).await.unwrap();
+                let mut lines = BufReader::new(reader).lines();
+                while let Ok(Some(line)) = lines.next_line().await {
+                    if line == "PING" {
+                        let _is_sent = writer.write_all(b"PONG\r\n").await;
+                    }
+                }
+            }
+        });
+        (address, serving)
+    }
+
+    #[tokio::test]
+    async fn client_leaves_a_server_that_has_three_addresses() {
+        let env = Env::seeded(1);
+        let servers = tokio::join!(server("a", 100), server("a", 200), server("a", 300), server("b", 400));
+        let addresses = [&servers.0, &servers.1, &servers.2, &servers.3].map(|(address, _)| address.clone());
+        let options = Roaming::Listed.in_turn(ConnectOptions::new().retain_servers_order(), &env, || false);
+        let client = options.connect(&addresses[..]).await.unwrap();
+        for _ in 0..4 {
+            let left = client.server_info().server_id;
+            env.within(env.now() + STALLED_AFTER * 6, leave_server(&env, &client)).await.unwrap().unwrap();
+            assert_ne!(client.server_info().server_id, left);
+        }
+    }
 
     #[test]
     fn dials_go_round_and_count_the_failed_rounds_until_a_connection_succeeds() {

@@ -23,12 +23,45 @@ const FRESH_TIME: Duration = Duration::from_secs(1);
 /// How long free seats wait for a node that will probably ask.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
+/// After this many short lives in a row, a node is on probation. A node that failed only once gets its seats back.
+const SHORT_LIVES_MAX: u32 = 2;
+
+/// For how long a short life counts. A supervisor waits up to five minutes before a restart.
+const SHORT_LIFE_MEMORY: Duration = Duration::from_secs(10 * 60);
+
+/// Recognises a crash loop under one name. Each of its lives begins after the last one's presence, so no taker is silent then.
+#[derive(Default)]
+pub(super) struct ShortLives {
+    /// How many lives in a row asked for seats and ended as newcomers, and when the last was heard.
+    by_node: BTreeMap<String, (u32, Instant)>,
+}
+
+impl ShortLives {
+    /// Notes the end of a node's presence.
+    pub(super) fn note_end(&mut self, id: &str, member: &Member) {
+        self.by_node.retain(|_, (_, heard_at)| member.heard_at.since(*heard_at) < SHORT_LIFE_MEMORY);
+        if member.is_new_taker() {
+            let lives = self.by_node.get(id).map_or(0, |(lives, _)| *lives);
+            self.by_node.insert(id.to_owned(), (lives + 1, member.heard_at));
+        } else if !member.status.is_newcomer {
+            self.by_node.remove(id);
+        }
+    }
+
+    pub(super) fn is_crash_loop(&self, id: &str, now: Instant) -> bool {
+        let lives = self.by_node.get(id).filter(|(_, heard_at)| now.since(*heard_at) < SHORT_LIFE_MEMORY);
+        lives.is_some_and(|(lives, _)| *lives >= SHORT_LIVES_MAX)
+    }
+}
+
 /// A node that reports to this placer.
 pub(super) struct Member {
     pub(super) status: NodeStatus,
     /// When its presence began.
     pub(super) joined_at: Instant,
     pub(super) heard_at: Instant,
+    /// Whether its last lives under this name were short.
+    follows_short_lives: bool,
     silent_ticks: u32,
     /// When it last stopped to ask for seats.
     stopped_asking_at: Option<Instant>,
@@ -42,11 +75,12 @@ pub(super) struct OpenOrder {
 }
 
 impl Member {
-    pub(super) fn new(joined_at: Instant) -> Member {
+    pub(super) fn new(joined_at: Instant, follows_short_lives: bool) -> Member {
         Member {
             status: NodeStatus::default(),
             joined_at,
             heard_at: joined_at,
+            follows_short_lives,
             silent_ticks: 0,
             stopped_asking_at: None,
             order: None,
@@ -106,7 +140,7 @@ impl Member {
 
     fn standing(&self, now: Instant, gathered_at: Instant, new_takers_heard_at: Option<Instant>) -> Standing {
         let follows_silent_taker = new_takers_heard_at.is_some_and(|heard_at| heard_at < self.joined_at);
-        let is_on_probation = self.status.is_newcomer && follows_silent_taker;
+        let is_on_probation = self.status.is_newcomer && (follows_silent_taker || self.follows_short_lives);
         if self.status.asks {
             return if is_on_probation { Standing::OnProbation } else { Standing::Taking };
         }

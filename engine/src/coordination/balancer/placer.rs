@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::catalog::{Catalog, Digest, OwnCatalog, PartialCatalog};
 use super::listings::Listings;
 use super::map::{Catalogs, Place, SeatMap, SeatState};
-use super::members::{Member, PATIENCE, candidates};
+use super::members::{Member, PATIENCE, ShortLives, candidates};
 use super::messages::{CatalogPart, Message, Messages, Order, Receipt, Report};
 use super::plan::{PlanRules, plan};
 use super::{Balancer, TICK, Workload};
@@ -30,6 +30,7 @@ pub(super) struct Placer {
     pub(super) term: u64,
     pub(super) reports: Messages,
     pub(super) members: BTreeMap<String, Member>,
+    short_lives: ShortLives,
     /// The catalogs of the members, and those that are on their way.
     catalogs: BTreeMap<Digest, Arc<dyn Catalog>>,
     requested: BTreeMap<Digest, RequestedCatalog>,
@@ -69,6 +70,7 @@ impl Placer {
             term,
             reports,
             members: BTreeMap::new(),
+            short_lives: ShortLives::default(),
             catalogs: BTreeMap::new(),
             requested: BTreeMap::new(),
             catalogs_differ_since: None,
@@ -102,7 +104,9 @@ impl Placer {
             let seats = self.map.as_ref().map(|map| map.seats_of(node)).unwrap_or_default();
             self.note(node, &seats, SeatState::Free);
         }
-        self.members.retain(|id, member| present.contains(id) || member.is_live());
+        for (id, ended) in self.members.extract_if(.., |id, member| !present.contains(id) && !member.is_live()) {
+            self.short_lives.note_end(&id, &ended);
+        }
         let named: BTreeSet<Digest> = self.members.values().filter_map(|member| member.status.catalog).collect();
         self.catalogs.retain(|digest, _| named.contains(digest));
         self.requested.retain(|digest, _| named.contains(digest));
@@ -172,7 +176,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if placer.members.get(&node).is_none_or(|member| member.status.token != status.token) {
             let joined_at = now.earlier_by(age);
             placer.gathering.note_join(joined_at, now);
-            placer.members.insert(node.clone(), Member::new(joined_at));
+            if let Some(ended) = placer.members.remove(&node) {
+                placer.short_lives.note_end(&node, &ended);
+            }
+            let member = Member::new(joined_at, placer.short_lives.is_crash_loop(&node, now));
+            placer.members.insert(node.clone(), member);
         }
         let Some(member) = placer.members.get_mut(&node) else { return };
         let is_news = member.status != status || !member.is_live() || !returned.is_empty();

@@ -96,6 +96,26 @@ async fn crash_loop_that_takes_its_share_costs_one_share() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn crash_loop_under_one_name_takes_its_share_only_twice() {
+    // The next life either waits for the presence, or starts after a sweep has seen its end.
+    for pause in [SECOND, TTL * 3] {
+        let group = Group::new();
+        let _members = group.three_with(12).await;
+        let mut taken = Vec::new();
+        for life in 0..5 {
+            let member = group.join("loop", 12).await;
+            let waits_for_presence = life > 0 && pause < TTL;
+            group.env().sleep(if waits_for_presence { TTL + SECOND * 8 } else { SECOND * 8 }).await;
+            group.crash(member);
+            taken.push(group.take_grants().contains(&"loop"));
+            group.env().sleep(pause).await;
+        }
+        assert_eq!(taken, [true, true, false, false, false], "{pause:?}");
+        group.until_worked(12, SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn healthy_newcomer_beside_a_crash_loop_gets_its_share_after_a_ttl() {
     let group = Group::new();
     let _members = group.three_with(12).await;

@@ -78,8 +78,7 @@ impl Jetstream {
         self.start_scan(stream, filter, adapt, Duration::ZERO, by).await
     }
 
-    /// As [`Jetstream::pass`], of all records after sequence `after`. The broker may need `counting_time` to count them. A stale
-    /// member begins earlier.
+    /// As [`Jetstream::pass`], of all records after sequence `after`. The broker may need `counting_time` to count them.
     pub(crate) async fn scan_after(
         &self,
         stream: &str,

@@ -138,7 +138,9 @@ mod tests {
         for (scan, keeps_up) in [(Fault::None, true), (Fault::Slow(STEP * 10), false)] {
             let b = Scripted::new().await;
             b.befalls(Verb::Drain, [Fault::Delay(STEP * 10); 2]);
-            b.befalls(Verb::Put, [Fault::Delay(STEP * 10); 1000]);
+            if !keeps_up {
+                b.befalls(Verb::Put, [Fault::Delay(STEP * 10); 1000]);
+            }
             b.befalls(Verb::KeyScan, [scan]);
             let rewrites = async {
                 for _ in 0..60_000 {

@@ -312,7 +312,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         by: Instant,
     ) -> impl Future<Output = Result<Self::KeyScan, Unknown>> + Send;
 
-    /// Starts a scan of all records after sequence `after`, with their values. A stale member may begin earlier.
+    /// Starts a scan of all records after sequence `after`, with their values.
     fn scan_after(&self, after: u64, by: Instant) -> impl Future<Output = Result<Self::KeyScan, Unknown>> + Send;
 
     /// A batched direct get: one member's records under these keys and filters at one instant. One request, without a leader or a consumer. The member

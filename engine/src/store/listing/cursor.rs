@@ -140,9 +140,7 @@ async fn follow_to_barrier<B: Bucket>(
         let mut has_hole = false;
         while cursor.after < barrier {
             let delivery = scan.next(by).await?;
-            if delivery.version.revision > cursor.after {
-                has_hole |= take_record(cursor, delivery.key, delivery.version, entries);
-            }
+            has_hole |= take_record(cursor, delivery.key, delivery.version, entries);
         }
         if !has_hole {
             return Ok(());

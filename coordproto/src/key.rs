@@ -464,7 +464,7 @@ fn hex(digit: u8) -> Option<u8> {
 }
 
 /// The start of an overlong input, for an error message.
-pub(crate) fn shortened(name: &str) -> String {
+pub fn shortened(name: &str) -> String {
     const SHOWN: usize = 64;
     match name.char_indices().nth(SHOWN) {
         None => name.to_owned(),

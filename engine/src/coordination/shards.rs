@@ -16,7 +16,7 @@ use std::time::Duration;
 use coordproto::answer::BadArgument;
 use coordproto::api::ages::Ages;
 use coordproto::company::Placement;
-use coordproto::key::{KeyPrefix, Resource};
+use coordproto::key::{KeyPrefix, Resource, shortened};
 use coordproto::slot::{AGE_MIN, DUTY_TTL_MAX};
 use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
@@ -193,7 +193,7 @@ impl ShardNames {
                 return Err(BadArgument::new("shard", "", "a name cannot be empty"));
             }
             Resource::parse(&format!("seat:{name}"))
-                .map_err(|error| BadArgument::new("shard", name.as_str(), error.rule))?;
+                .map_err(|error| BadArgument::new("shard", shortened(name), error.rule))?;
         }
         Ok(ShardNames { version, names, anywhere: Placement::default() })
     }

@@ -32,7 +32,7 @@ impl From<Error> for ApiError {
         let new = |status, code| ApiError::new(status, code).detail(&*text);
         match error {
             Error::NotEmpty { .. } | Error::RestoredBefore(_) => new(StatusCode::CONFLICT, "store_not_empty")
-                .hint("start the nodes with an empty store, without their old databases, and without --company"),
+                .hint("stop every program that uses the library, and then start the nodes with an empty store, without their old databases, and without --company"),
             Error::Keys(_) => new(StatusCode::CONFLICT, "key_missing"),
             Error::Clock(_) => new(StatusCode::CONFLICT, "no_floor"),
             Error::Superseded => new(StatusCode::CONFLICT, "restore_superseded"),

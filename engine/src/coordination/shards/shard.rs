@@ -149,6 +149,9 @@ async fn keep<S: Store>(
     let _either =
         env.within(env.now() + RESTART_PAUSE, recall.wait_for(|now| *now >= ShardPhase::Recalled)).await.map(drop);
     let ended = if *phase.borrow() >= ShardPhase::Recalled { Ended::Released } else { Ended::ByItself };
+    if ended == Ended::ByItself {
+        tracing::warn!(shard = lease.name(), "shard_dropped");
+    }
     // On the heap, so that a held shard does not pay for the memory of its release.
     let _is_answered = Box::pin(releases.release(lease)).await;
     ended

@@ -97,7 +97,7 @@ pub enum Shortage {
     Reserved,
     /// The spend. Ask again in the next window.
     Spent,
-    /// The tokens are above the ceiling. Ask for fewer.
+    /// The tokens are above the ceiling. Ask for fewer. No counter is read for this answer, so its `used` is 0.
     NeverFits,
 }
 

@@ -174,6 +174,14 @@ impl Flow {
                 return Err(Cause::Timeout);
             }
         }
+        if kind == Kind::Publish {
+            // A renewal may wait for its reply until its lease ends. The next failure would then come too late.
+            let mut leader = permit.stream.leader.lock();
+            let failures = leader.failures(true);
+            if let Some(lasted) = failures.note_retry(permit.granted) {
+                self.signal_if_stalled(failures, lasted);
+            }
+        }
         Ok(permit)
     }
 
@@ -192,9 +200,13 @@ impl Flow {
     }
 
     fn note_failure(&self, failures: &mut FailureSeries, sent: Instant, any_reply_at: Option<Instant>) {
-        let now = self.env.now();
-        if failures.add(sent, any_reply_at, now) >= STALLED_AFTER {
-            failures.end(now);
+        let lasted = failures.add(sent, any_reply_at, self.env.now());
+        self.signal_if_stalled(failures, lasted);
+    }
+
+    fn signal_if_stalled(&self, failures: &mut FailureSeries, lasted: Duration) {
+        if lasted >= STALLED_AFTER {
+            failures.end(self.env.now());
             self.stalled.notify_waiters();
         }
     }

@@ -64,11 +64,13 @@ pub(super) struct FailureSeries {
     /// When the last series ended.
     ended_at: Option<Instant>,
     span: Option<Range<Instant>>,
+    /// When the first request after the last failure was sent.
+    retried_at: Option<Instant>,
 }
 
 impl FailureSeries {
     pub(super) fn end(&mut self, now: Instant) {
-        *self = FailureSeries { ended_at: Some(now), span: None };
+        *self = FailureSeries { ended_at: Some(now), span: None, retried_at: None };
     }
 
     /// Whether its last failure was just before `sent`.
@@ -83,7 +85,15 @@ impl FailureSeries {
         let continues = |span: &Range<Instant>| sent.since(span.end) < SERIES_GAP_MAX || any_reply_at < Some(span.end);
         let began = self.span.take().filter(continues).map_or(sent, |span| span.start);
         self.span = Some(began..now);
+        self.retried_at = None;
         now.since(began)
+    }
+
+    /// Notes a new request. Returns how long the series has lasted, if an earlier retry has not ended it in good time.
+    pub(super) fn note_retry(&mut self, now: Instant) -> Option<Duration> {
+        let began = self.span.as_ref().filter(|_| self.is_recent(now))?.start;
+        let retried_at = *self.retried_at.get_or_insert(now);
+        (now.since(retried_at) >= STARVED).then(|| now.since(began))
     }
 }
 

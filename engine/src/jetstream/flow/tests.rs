@@ -168,6 +168,25 @@ async fn refused_repeats_are_a_stall_only_after_a_write_without_a_reply() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn retries_without_a_reply_are_a_stall_before_they_time_out() {
+    // The first write fails after seven seconds.
+    for (retry_seconds, is_stall) in [(&[8, 9, 10][..], true), (&[8, 9], false), (&[11, 11], false)] {
+        let flow = Flow::new(Env::seeded(1));
+        let stalled = flow.stalled.notified();
+        let began = flow.env.now();
+        let write = async || flow.permit("a", Kind::Publish, 0, began + STALLED_AFTER * 2).await.unwrap();
+        let first = write().await;
+        flow.env.sleep(Duration::from_secs(7)).await;
+        first.failed(&Cause::Timeout);
+        for second in retry_seconds {
+            flow.env.sleep_until(began + Duration::from_secs(*second)).await;
+            write().await;
+        }
+        assert_eq!(stalled.now_or_never().is_some(), is_stall, "{retry_seconds:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lane_that_is_full_of_other_requests_admits_renewals() {
     let flow = Flow::new(Env::seeded(1));
     for (stream, bytes) in [("many", 0), ("large", 1 << 20)] {

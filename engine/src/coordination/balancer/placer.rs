@@ -157,7 +157,9 @@ impl Placer {
             may_recall: !self.listings.is_under_way() && !self.members.values().any(is_recalling),
             rotation,
         };
-        plan(map, &candidates(&self.members, now, self.gathering.ends_at), rules)
+        // A placer that has replaced another did not start with any node. The free seats have waited for it already.
+        let started_at = self.gathering.ends_at.min(self.gathering.ends_by);
+        plan(map, &candidates(&self.members, now, started_at), rules)
     }
 }
 

@@ -287,6 +287,25 @@ async fn group_at_rest_lists_no_shards_and_can_renew_once_for_each_process() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn join_lists_no_shards_although_releases_end_one_by_one() {
+    let group = Group::new();
+    let members = [group.join("a", 30).await, group.join("b", 30).await];
+    group.balanced(&["a", "b"], 30, SECOND * 5).await;
+    let listings = Arc::new(AtomicUsize::new(0));
+    for member in &members {
+        let listings = listings.clone();
+        let mut delays = (1..=5).map(|fifths| SECOND / 5 * fifths).cycle();
+        member.link.choose(move |call| {
+            listings.fetch_add(usize::from(call.about.contains("seat.>")), Ordering::Relaxed);
+            if call.verb == Verb::Put { Fault::Delay(delays.next().unwrap()) } else { Fault::None }
+        });
+    }
+    let _newcomer = group.join("c", 30).await;
+    assert_eq!(group.balanced(&["a", "b", "c"], 30, SECOND * 6).await, ["c"; 10]);
+    assert_eq!(listings.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn groups_and_the_fleet_do_not_meet() {
     let processes = Processes::new();
     let mut orders = join_alone(&processes, "a", "orders", 1).await;

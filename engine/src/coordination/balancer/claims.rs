@@ -164,6 +164,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn ended(&mut self, handle: String, ended: Ended) {
         let now = self.env.now();
         self.seats.remove(&handle);
+        self.releases.forget(&handle);
         self.hints.note_change(now);
         let rest = match ended {
             Ended::Released => None,

@@ -2,6 +2,9 @@
 //!
 //! Uses [`crate::bursts`]. Tests: `engine/node/src/seats/tests/bursts.rs`.
 
+use std::collections::HashSet;
+
+use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::coordination::Coordination;
@@ -17,16 +20,27 @@ pub struct Releases<S: Store> {
     places: Semaphore,
     /// A release got no answer. The others then stop waiting, so that an outage does not take a deadline for each burst.
     unanswered: Notify,
+    /// The seats whose release has begun, until the balancer has seen their end.
+    begun: Mutex<HashSet<String>>,
 }
 
 impl<S: Store> Releases<S> {
     pub(super) fn new(fleet: Coordination<S>) -> Releases<S> {
-        Releases { fleet, places: Semaphore::new(RELEASES_MAX), unanswered: Notify::new() }
+        Releases { fleet, places: Semaphore::new(RELEASES_MAX), unanswered: Notify::new(), begun: Mutex::default() }
+    }
+
+    pub(super) fn has_begun(&self, seat: &str) -> bool {
+        self.begun.lock().contains(seat)
+    }
+
+    pub(super) fn forget(&self, seat: &str) {
+        self.begun.lock().remove(seat);
     }
 
     /// Releases a seat, and returns whether the store has answered. Without an answer, the lease ends after its TTL.
     pub async fn release(&self, lease: Lease<S>) -> bool {
         let env = self.fleet.env();
+        self.begun.lock().extend(lease.handle().resource().name().strip_prefix("seat:").map(str::to_owned));
         self.fleet.bursts().next().await;
         let _place = tokio::select! {
             biased;

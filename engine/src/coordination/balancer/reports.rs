@@ -77,7 +77,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let now = self.env.now();
         // The work of such a seat may be stuck, and this node could not start it again.
         let expired = self.seats.iter().filter(|(_, held)| held.lease.state(&self.env) == LeaseState::Expired);
-        let expired: Vec<&String> = expired.map(|(seat, _)| seat).collect();
+        // A seat counts as held during its release. A lower count would make the placer list all seats.
+        let expired: Vec<&String> =
+            expired.map(|(seat, _)| seat).filter(|seat| !self.releases.has_begun(seat)).collect();
         let held = self.seats.len() - expired.len();
         let mut size = ListSize::default();
         let resting = expired.into_iter().chain(self.resting.keys()).take_while(|seat| size.admits(seat));

@@ -56,8 +56,8 @@ contract! {
         a_sweep_changes_no_answer
     }
     listings {
-        a_listing_under_rewrites_is_never_short_and_never_old
         a_copy_under_rewrites_has_every_key_and_no_old_value
+        a_listing_under_rewrites_is_never_short_and_never_old
         a_class_of_any_size_is_listed_whole
         a_class_of_the_longest_names_is_listed_whole
         every_record_is_listed_and_no_barrier

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_nats::{Client, ConnectOptions, ReconnectToServer, ServerAddr, ServerInfo};
+use async_nats::{Client, ConnectOptions, ReconnectToServer, Server, ServerAddr, ServerInfo};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -23,6 +23,9 @@ const REMEMBER_EVERY: Duration = Duration::from_secs(1);
 
 /// How often a client dials to leave one server. Its addresses may include several names of that server.
 const LEAVING_DIALS_MAX: usize = 4;
+
+/// How long a client stays on a stalled server if it reaches no other. Each attempt to leave ends the requests in flight.
+const STAY_WITHOUT_OTHERS: Duration = Duration::from_secs(30);
 
 /// How often a leaving client looks whether it has a new connection.
 const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -123,33 +126,46 @@ async fn leave_stalled(env: &Env, client: &Client, stalled: &Notify) {
     loop {
         stalled.notified().await;
         tracing::warn!(member = client.server_info().server_name, "broker_stalled");
-        let pause_ends = env.now() + STALLED_AFTER;
-        if let Ok(None) = env.within(pause_ends, leave_server(env, client)).await {
-            return;
-        }
-        env.sleep_until(pause_ends).await;
+        let began = env.now();
+        let pause = match env.within(began + STALLED_AFTER, leave_server(env, client)).await {
+            Ok(None) => return,
+            Ok(Some(Departure::Stayed)) => STAY_WITHOUT_OTHERS,
+            // After the deadline, the connection goes on dialling.
+            Ok(Some(Departure::Moved)) | Err(_) => STALLED_AFTER,
+        };
+        env.sleep_until(began + pause).await;
     }
 }
 
-/// Reconnects until another server greets. `None` if the connection is closed.
-async fn leave_server(env: &Env, client: &Client) -> Option<()> {
+#[derive(Debug, PartialEq, Eq)]
+enum Departure {
+    Moved,
+    Stayed,
+}
+
+/// Reconnects until another server greets, or an address has failed. `None` if the connection is closed.
+async fn leave_server(env: &Env, client: &Client) -> Option<Departure> {
+    let failed_dials = |pool: &[Server]| pool.iter().map(|server| server.failed_attempts).sum::<usize>();
     let stalled_id = client.server_info().server_id;
-    let addresses = client.server_pool().await.ok()?.len();
-    for _ in 0..addresses.min(LEAVING_DIALS_MAX) {
+    let pool = client.server_pool().await.ok()?;
+    for _ in 0..pool.len().min(LEAVING_DIALS_MAX) {
         let left_id = client.server_info().client_id;
         client.force_reconnect().await.ok()?;
         loop {
             env.sleep(RECONNECT_POLL_INTERVAL).await;
             let greeting = client.server_info();
             if greeting.server_id != stalled_id {
-                return Some(());
+                return Some(Departure::Moved);
             }
             if greeting.client_id != left_id {
                 break;
             }
         }
+        if failed_dials(&client.server_pool().await.ok()?) > failed_dials(&pool) {
+            break;
+        }
     }
-    Some(())
+    Some(Departure::Stayed)
 }
 
 #[cfg(test)]
@@ -178,6 +194,20 @@ mod tests {
             }
         });
         (address, serving)
+    }
+
+    #[tokio::test]
+    async fn client_reconnects_only_once_if_the_other_servers_are_down() {
+        let env = Env::seeded(1);
+        let (address, _serving) = server("a", 100).await;
+        let ((down, serving), (also_down, also_serving)) = tokio::join!(server("b", 200), server("c", 300));
+        drop((serving, also_serving));
+        tokio::task::yield_now().await;
+        let options = Roaming::Listed.in_turn(ConnectOptions::new().retry_on_initial_connect(), &env, || false);
+        let client = options.connect(&[address, down, also_down][..]).await.unwrap();
+        client.flush().await.unwrap();
+        let departure = env.within(env.now() + STALLED_AFTER * 6, leave_server(&env, &client)).await.unwrap();
+        assert_eq!((departure, client.server_info().client_id), (Some(Departure::Stayed), 101));
     }
 
     #[tokio::test]

@@ -88,18 +88,31 @@ async fn callers_run_in_the_order_of_their_arrival() {
     let t = Locks::start().await;
     let lease = t.coordination.wait_for("lock:report", Duration::from_secs(60)).await.unwrap();
     let mut notices = t.coordination.broadcast().listen_below("waiters").await.unwrap();
-    let mut waiting = std::collections::BTreeSet::new();
+    let by = t.env.now() + Duration::from_secs(60);
+    let mut next_waiting = async || loop {
+        let notice = t.env.within(by, notices.next()).await.unwrap().unwrap();
+        if let Ok(Notice::Waiting { node, since: Some(_), .. }) = serde_json::from_slice(&notice.payload) {
+            break node;
+        }
+    };
+    let mut waiting = Vec::new();
     let mut callers = Vec::new();
     for _ in 0..5 {
         let mut caller = t.lock(&["report", "--wait", "60s"], "echo $CREWLET_TOKEN");
         callers.push(caller.stdout(std::process::Stdio::piped()).spawn().unwrap());
         // The next caller starts once this one has announced its place.
         while waiting.len() < callers.len() {
-            let notice = t.env.within(t.env.now() + Duration::from_secs(30), notices.next()).await.unwrap().unwrap();
-            if let Ok(Notice::Waiting { node, since: Some(_), .. }) = serde_json::from_slice(&notice.payload) {
-                waiting.insert(node);
+            let node = next_waiting().await;
+            if !waiting.contains(&node) {
+                waiting.push(node);
             }
         }
+    }
+    // Until the last caller has heard of the others, it claims as if it were first, and announces its place after each claim.
+    let mut repeats_by_first = 0;
+    while repeats_by_first < 3 {
+        let node = next_waiting().await;
+        repeats_by_first = if node == waiting[0] { repeats_by_first + 1 } else { 0 };
     }
     lease.release().await.unwrap();
     let mut tokens: Vec<u64> = Vec::new();

@@ -101,11 +101,12 @@ impl Placer {
         holders.filter(|(node, held)| is_doubted(node, *held)).map(|(node, _)| node).collect()
     }
 
-    /// The time until the next listing can find that a lease of a doubted holder has ended.
+    /// The time until the next listing can find that a lease of a doubted holder has ended. A lease that was listed at its very
+    /// end gets the shortest pause.
     fn time_to_next_end(&self, present: &BTreeSet<String>, ttl: Duration, now: Instant) -> Option<Duration> {
         let doubted = self.doubted_holders(present, ttl, now);
         let ends = doubted.into_iter().filter_map(|node| self.listings.lease_ends.get(node));
-        ends.filter(|end| now < **end).min().map(|end| end.since(now))
+        ends.map(|end| if now < *end { end.since(now) } else { FIRST_PAUSE }).min()
     }
 }
 

@@ -15,7 +15,7 @@ use crate::env::Instant;
 const SILENT_TICKS: u32 = 8;
 
 /// After this many ticks without a report about its order, a node is silent. It reports in each tick while it claims.
-const ORDER_SILENT_TICKS: u32 = 4;
+const ORDER_SILENT_TICKS: u32 = 3;
 
 /// For how long a report shows that its node asks now.
 const FRESH_TIME: Duration = Duration::from_secs(1);

@@ -52,6 +52,12 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
+    /// When the placer stopped to expect further nodes. That is long ago for one that has replaced another: the free seats
+    /// have waited for it already.
+    fn started_at(&self) -> Instant {
+        self.ends_at.min(self.ends_by)
+    }
+
     fn note_join(&mut self, joined_at: Instant, now: Instant) {
         if now < self.ends_at {
             self.ends_at = (joined_at + WAIT_AFTER_JOIN).min(self.ends_by).max(self.ends_at);
@@ -73,7 +79,7 @@ impl Placer {
             short_lives: ShortLives::default(),
             catalogs: BTreeMap::new(),
             requested: BTreeMap::new(),
-            catalogs_differ_since: None,
+            catalogs_differ_since: Some(gathering.started_at()),
             map: None,
             plan_at: Some(listings.next_at),
             listings,
@@ -157,9 +163,7 @@ impl Placer {
             may_recall: !self.listings.is_under_way() && !self.members.values().any(is_recalling),
             rotation,
         };
-        // A placer that has replaced another did not start with any node. The free seats have waited for it already.
-        let started_at = self.gathering.ends_at.min(self.gathering.ends_by);
-        plan(map, &candidates(&self.members, now, started_at), rules)
+        plan(map, &candidates(&self.members, now, self.gathering.started_at()), rules)
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) enum Standing {
 /// What a plan depends on beside the map and the nodes.
 #[derive(Clone, Copy, Default)]
 pub(super) struct PlanRules {
-    /// Whether seats stay as they are unless every catalog names them.
+    /// Whether a free seat waits unless every catalog names it, and no surplus is recalled.
     pub(super) awaits_catalogs: bool,
     pub(super) may_recall: bool,
     /// Where the nodes begin that get a share's remainder, among nodes that are otherwise equal.
@@ -61,7 +61,11 @@ pub(super) fn plan(map: &SeatMap, candidates: &[Candidate<'_>], rules: PlanRules
         }
         let mut rooms = planner.rooms(class, &sharers);
         if rules.may_recall {
-            planner.recall(class, &rooms);
+            planner.recall_withdrawn(class, &rooms);
+            // The seats that wait for the catalogs will change the shares, and a moved seat would have to move back.
+            if !rules.awaits_catalogs {
+                planner.recall_surplus(class, &rooms);
+            }
         }
         planner.offer(class, &mut rooms);
     }
@@ -149,19 +153,23 @@ impl<'a> Planner<'a> {
         rooms
     }
 
-    /// Recalls the seats of withdrawn nodes, and the surplus that the nodes below their share ask for now.
-    fn recall(&mut self, class: &SeatClass, rooms: &[Room]) {
+    /// Recalls the seats of withdrawn nodes, if another node can take them.
+    fn recall_withdrawn(&mut self, class: &SeatClass, rooms: &[Room]) {
         let candidates = self.candidates;
-        let is_taking = |room: &&Room| candidates[room.node].standing != Standing::Expected;
-        if rooms.iter().any(|room| is_taking(&room)) {
-            for (id, seats) in &class.by_node {
-                if let Some(node) = self.index_of.get(id.as_str()).filter(|it| candidates[**it].status.about.withdrawn)
-                {
-                    self.recall_from(*node, class, seats.held.len());
-                }
+        if rooms.iter().all(|room| candidates[room.node].standing == Standing::Expected) {
+            return;
+        }
+        for (id, seats) in &class.by_node {
+            if let Some(node) = self.index_of.get(id.as_str()).filter(|it| candidates[**it].status.about.withdrawn) {
+                self.recall_from(*node, class, seats.held.len());
             }
         }
+    }
 
+    /// Recalls the surplus that the nodes below their share ask for now.
+    fn recall_surplus(&mut self, class: &SeatClass, rooms: &[Room]) {
+        let candidates = self.candidates;
+        let is_taking = |room: &&Room| candidates[room.node].standing != Standing::Expected;
         // The seats that no sharer keeps will be free without a recall.
         let coming: isize = rooms.iter().map(|room| room.seats).sum();
         // A node that has just dropped or lost a seat would probably do so again.

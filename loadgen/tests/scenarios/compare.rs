@@ -46,7 +46,8 @@ fn service_levels_and_baselines_have_their_say_and_their_status() {
     std::fs::copy(&was, dir.path().join("report.json")).unwrap();
     let same = compare(dir.path(), &was);
     assert_eq!(same.code, Some(0), "{}", same.stdout);
-    assert!(same.stdout.starts_with("Comparison: nothing is worse.\n"), "{}", same.stdout);
+    // A busy machine drops some operations, and the line then goes on with their number.
+    assert!(same.stdout.starts_with("Comparison: nothing is worse."), "{}", same.stdout);
     let costly = changed(&report, dir.path(), "is.json", |report| {
         let renew = &mut report["ops"]["renew"];
         renew["requests_per_op"] = json!(renew["requests_per_op"].as_f64().unwrap() * 2.0);

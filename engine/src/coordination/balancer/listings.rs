@@ -1,6 +1,6 @@
 //! When the placer lists the seats: once at its start, and again while its map is in doubt.
 //!
-//! Uses `map`. Tests: `engine/node/src/seats/tests/placers.rs`, `engine/node/src/seats/tests/counted.rs`.
+//! Uses `map`. Tests: in this file, `engine/node/src/seats/tests/placers.rs`, `engine/node/src/seats/tests/counted.rs`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -214,5 +214,38 @@ async fn add_hints<S: Store>(fleet: &Coordination<S>, catalogs: &Catalogs, place
         }
         // Without hints the seats may go to other nodes than before.
         Err(error) => tracing::debug!(%error, "placement_hints_unread"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use coordproto::company::Placement;
+
+    use super::super::Catalog;
+    use super::super::messages::{Messages, PLACER_SUBJECT};
+    use super::super::placer::Gathering;
+    use super::*;
+    use crate::env::Env;
+    use crate::store::memory::Memory;
+
+    #[tokio::test(start_paused = true)]
+    async fn lease_that_is_listed_at_its_end_is_listed_again_after_the_first_pause() {
+        let env = Env::seeded(1);
+        let now = env.now();
+        let reports = Messages::new(Memory::new(env).broadcast(), PLACER_SUBJECT.to_owned());
+        let mut placer = Placer::new(1, reports, Listings::starting_at(now), Gathering { ends_at: now, ends_by: now });
+        let catalog: Arc<dyn Catalog> = Arc::new(BTreeMap::from([("s".to_owned(), Placement::default())]));
+        let catalogs = Catalogs { by_digest: BTreeMap::from([(1, catalog)]), newest: None };
+        let place = Place { node: "dead".to_owned(), state: SeatState::Held };
+        placer.map = Some(SeatMap::new(catalogs, HashMap::from([("s".to_owned(), place)])));
+
+        let three_seconds = Duration::from_secs(3);
+        for (end, pause) in [(now + three_seconds, three_seconds), (now, FIRST_PAUSE)] {
+            placer.listings.lease_ends = HashMap::from([("dead".to_owned(), end)]);
+            assert_eq!(placer.time_to_next_end(&BTreeSet::new(), Duration::from_secs(45), now), Some(pause));
+        }
     }
 }

@@ -34,8 +34,8 @@ pub(super) struct Placer {
     /// The catalogs of the members, and those that are on their way.
     catalogs: BTreeMap<Digest, Arc<dyn Catalog>>,
     requested: BTreeMap<Digest, RequestedCatalog>,
-    /// Since when the nodes have had different catalogs.
-    catalogs_differ_since: Option<Instant>,
+    /// The time of the last plan for which the nodes had one catalog. There is a plan in each tick.
+    catalogs_agreed_at: Option<Instant>,
     /// `None` until the first listing has ended.
     pub(super) map: Option<SeatMap>,
     pub(super) listings: Listings,
@@ -79,7 +79,7 @@ impl Placer {
             short_lives: ShortLives::default(),
             catalogs: BTreeMap::new(),
             requested: BTreeMap::new(),
-            catalogs_differ_since: Some(gathering.started_at()),
+            catalogs_agreed_at: None,
             map: None,
             plan_at: Some(listings.next_at),
             listings,
@@ -153,17 +153,21 @@ impl Placer {
     /// The orders for the nodes, as far as the map allows.
     fn orders(&mut self, now: Instant, rotation: u64) -> BTreeMap<String, Order> {
         let catalogs = self.live_catalogs();
-        self.catalogs_differ_since = (catalogs.by_digest.len() > 1).then(|| self.catalogs_differ_since.unwrap_or(now));
+        let catalogs_differ = catalogs.by_digest.len() > 1;
+        if !catalogs_differ {
+            self.catalogs_agreed_at = Some(now);
+        }
+        let started_at = self.gathering.started_at();
         let Some(map) = &mut self.map else { return BTreeMap::new() };
         map.follow(catalogs);
         let is_recalling = |member: &Member| member.unconfirmed_order().is_some_and(|it| !it.order.recalls.is_empty());
         let rules = PlanRules {
-            awaits_catalogs: self.catalogs_differ_since.is_some_and(|since| now < since + PATIENCE),
+            awaits_catalogs: catalogs_differ && now < self.catalogs_agreed_at.unwrap_or(started_at) + PATIENCE,
             // Until then, the map would count seats that are about to move.
             may_recall: !self.listings.is_under_way() && !self.members.values().any(is_recalling),
             rotation,
         };
-        plan(map, &candidates(&self.members, now, self.gathering.started_at()), rules)
+        plan(map, &candidates(&self.members, now, started_at), rules)
     }
 }
 

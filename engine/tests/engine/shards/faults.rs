@@ -186,6 +186,21 @@ async fn canary_with_enough_shards_of_its_own_moves_no_other_shard() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn names_that_differ_from_the_start_wait_from_the_last_join() {
+    let group = Group::new();
+    let mut members = Vec::new();
+    for (name, shards) in [("m1", 60), ("m2", 6), ("m3", 6), ("m4", 6), ("m5", 6)] {
+        members.push(group.join(name, shards).await);
+        group.env().sleep(SECOND * 3 / 4).await;
+    }
+    // The placer begins to plan a second after the last join, which is now.
+    group.env().sleep(SECOND / 4).await;
+    group.env().sleep(SECOND * 9 / 2).await;
+    assert_eq!(group.worked(), 6);
+    group.until_worked(60, SECOND * 2).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn next_placer_does_not_wait_again_for_names_that_differ() {
     let group = Group::new();
     let placer = group.join("m1", 6).await;

@@ -11,8 +11,10 @@ mod cron;
 mod document;
 pub(crate) mod fields;
 pub(crate) mod format;
+mod harmless;
 mod ignore;
 mod limits;
+mod new_document;
 mod plan;
 mod preview;
 pub(crate) mod problem;
@@ -86,6 +88,9 @@ fn read(value: &Value, unknown: Unknown) -> Result<Company, Problems> {
                 rules::check(&company, &mut problems);
                 requests::check(&company, &mut problems);
                 reservations::check(&company, &mut problems);
+                if unknown == Unknown::Refuse {
+                    new_document::check(&company, sound, &mut problems);
+                }
                 if problems.is_empty() {
                     company.warnings = warnings::of(&company, sound);
                     collect(&fields::COMPANY, sound, &At::Root, &mut company);

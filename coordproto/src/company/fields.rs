@@ -5,6 +5,7 @@
 
 use super::cron;
 use super::format::Format;
+use super::harmless;
 use super::shape::{COUNT_MAX, Shape, field};
 
 /// The most seats, and the most integrations.
@@ -74,23 +75,44 @@ const BUDGET: Shape = Shape::Fields(&[
 ]);
 
 const PROVIDER: Shape = Shape::Fields(&[
-    field("base_url", Shape::Text(Format::UrlTemplate), "The URL before /chat/completions, or with it. A query is kept.").most(URL_CHARS_MAX).required(),
+    field(
+        "base_url",
+        Shape::Text(Format::UrlTemplate),
+        "The URL before /chat/completions, or with it. A query is kept.",
+    )
+    .most(URL_CHARS_MAX)
+    .required()
+    .masked_unless(harmless::url),
     field("model", TEMPLATE, "The model's name at the provider.").most(LINE_CHARS_MAX).required(),
     field(
         "api_keys",
         Shape::List(&TEMPLATE),
         "The API keys. A key that the provider refuses cools down, and the next one is used.",
-    ).most(ITEMS_MAX).each(VALUE_CHARS_MAX)
+    )
+    .most(ITEMS_MAX)
+    .each(VALUE_CHARS_MAX)
     .secret(),
     field("timeout_seconds", Shape::Count(1, 3600), "The longest wait for one reply. 120 by default."),
-    field("body", BODY, "Fields that are merged into each request, such as temperature. null removes a field. They are sent verbatim, and shown in answers.").most(BODY_BYTES_MAX).since(2),
+    field(
+        "body",
+        BODY,
+        "Fields that are merged into each request, such as temperature. null removes a field. They are sent verbatim.",
+    )
+    .most(BODY_BYTES_MAX)
+    .since(2),
     field("headers", HEADERS, "Headers of each request.").most(ITEMS_MAX).each(VALUE_CHARS_MAX).secret().since(2),
-    field("api_key_header", Shape::Text(Format::Header), "The header that takes the bare key, such as api-key. By default, Authorization takes it as a bearer token.").most(LINE_CHARS_MAX).since(2),
+    field(
+        "api_key_header",
+        Shape::Text(Format::Header),
+        "The header that takes the bare key, such as api-key. By default, Authorization takes it as a bearer token.",
+    )
+    .most(LINE_CHARS_MAX)
+    .since(2),
 ]);
 
 const MCP_SERVER: Shape = Shape::Fields(&[
-    field("command", TEMPLATE, "The program. It speaks MCP over its standard input and output. State command or url.").most(URL_CHARS_MAX),
-    field("args", Shape::List(&TEMPLATE), "Its arguments. They are shown in answers: put secrets into env.").most(ITEMS_MAX).each(VALUE_CHARS_MAX),
+    field("command", TEMPLATE, "The program. It speaks MCP over its standard input and output. State command or url.").most(URL_CHARS_MAX).masked_unless(harmless::command),
+    field("args", Shape::List(&TEMPLATE), "Its arguments. Other users of the host can list them, so put secrets into env.").most(ITEMS_MAX).each(VALUE_CHARS_MAX).masked_unless(harmless::argument),
     field(
         "env",
         ENV,
@@ -102,7 +124,7 @@ const MCP_SERVER: Shape = Shape::Fields(&[
         Shape::Flag,
         "true, the default: one process on each node, for all its seats. false: one process for each seat that lists the server.",
     ),
-    field("url", Shape::Text(Format::UrlTemplate), "Where it speaks MCP over Streamable HTTP. It is shown in answers: use a reference for a secret part.").most(URL_CHARS_MAX).since(2),
+    field("url", Shape::Text(Format::UrlTemplate), "Where it speaks MCP over Streamable HTTP.").most(URL_CHARS_MAX).since(2).masked_unless(harmless::url),
     field("headers", HEADERS, "Headers of each request to url.").most(ITEMS_MAX).each(VALUE_CHARS_MAX).secret().since(2),
     field("timeout_seconds", Shape::Count(1, 86_400), "The longest wait for one call of a tool. 120 by default.").since(2),
 ]);
@@ -167,13 +189,9 @@ const REGISTER: Shape = Shape::Fields(&[
         .most(ITEMS_MAX)
         .each(VALUE_CHARS_MAX)
         .secret(),
-    field(
-        "body",
-        Shape::Object(&["config"]),
-        "Further fields of the hook, such as events. They are sent verbatim, and shown in answers.",
-    )
-    .most(BODY_BYTES_MAX)
-    .since(2),
+    field("body", Shape::Object(&["config"]), "Further fields of the hook, such as events. They are sent verbatim.")
+        .most(BODY_BYTES_MAX)
+        .since(2),
 ]);
 
 const SEAT_TEMPLATE: Shape = Shape::Fields(&[

@@ -1,26 +1,21 @@
 //! Masks the secrets of a document for an answer, and puts them back when the answer returns as a new document.
 //!
 //! A mask in a list has a number, because an operator may have removed the item before it. Keys that this build does not know
-//! are masked whole. Tests: `company/tests.rs`.
+//! are masked whole. Tests: `company/tests.rs` and `company/tests/masks.rs`.
 
 use serde_json::Value;
 
 use super::fields::COMPANY;
 use super::problem::{At, Problem, Problems};
 use super::shape::{Field, Shape};
-use super::template;
+use super::{harmless, template};
 
 const MASK: &str = "<redacted>";
 const MASK_BEGINS: &str = "<redacted";
 
 /// Masks every secret. References such as `${KEY}` stay, because a reference is not a secret.
 pub fn redact(document: &mut Value) {
-    walk(&COMPANY, document, false, None, &mut |value, index| {
-        *value = match index {
-            Some(index) => format!("{MASK_BEGINS} {}>", index + 1).into(),
-            None => MASK.into(),
-        };
-    });
+    hide(&COMPANY, document, Masked::None, None);
 }
 
 /// Masks two documents for a comparison. Where equal masks would hide a difference, the one in `to` says `changed`.
@@ -94,40 +89,77 @@ pub fn may_have_masks(document: &Value) -> bool {
 /// Every mask without a counterpart in `earlier`, with its path.
 pub fn restore(document: &mut Value, earlier: Option<&Value>) -> Result<(), Problems> {
     let mut problems = Vec::new();
-    put_back(&COMPANY, document, earlier, false, &At::Root, &mut problems);
+    put_back(&COMPANY, document, earlier, Masked::None, &At::Root, &mut problems);
     Problems::some(problems).map_or(Ok(()), Err)
 }
 
-/// Calls `mask` for every value to be masked, with its index if it is in a list.
-fn walk(
-    shape: &Shape,
-    value: &mut Value,
-    secret: bool,
-    index: Option<usize>,
-    mask: &mut dyn FnMut(&mut Value, Option<usize>),
-) {
+/// Which texts of a field are masked.
+#[derive(Clone, Copy)]
+enum Masked {
+    None,
+    /// All but those that this function accepts.
+    Unless(fn(&str) -> bool),
+}
+
+impl Masked {
+    const SECRETS: Masked = Masked::Unless(template::is_bare);
+
+    fn in_field(self, field: &Field) -> Masked {
+        if field.secret { Masked::SECRETS } else { field.is_harmless.map_or(self, Masked::Unless) }
+    }
+
+    fn in_free_field(self, name: &str) -> Masked {
+        if harmless::field_name(name) { self } else { Masked::SECRETS }
+    }
+
+    fn covers(self, text: &str) -> bool {
+        matches!(self, Masked::Unless(is_harmless) if !is_harmless(text))
+    }
+}
+
+/// Masks the secrets in a value. `index` is its position, if it is in a list.
+fn hide(shape: &Shape, value: &mut Value, masked: Masked, index: Option<usize>) {
     match (shape, value) {
         (Shape::List(of), Value::Array(items)) => {
-            items.iter_mut().enumerate().for_each(|(index, item)| walk(of, item, secret, Some(index), mask));
+            items.iter_mut().enumerate().for_each(|(index, item)| hide(of, item, masked, Some(index)));
         }
         (Shape::Named(_, of), Value::Object(entries)) => {
-            entries.iter_mut().for_each(|(_, entry)| walk(of, entry, secret, None, mask));
+            entries.iter_mut().for_each(|(_, entry)| hide(of, entry, masked, None));
         }
         (Shape::Fields(fields), Value::Object(entries)) => {
             for (key, value) in entries {
                 match known(fields, key) {
-                    Some(field) => walk(&field.shape, value, secret || field.secret, None, mask),
-                    None => mask(value, None),
+                    Some(field) => hide(&field.shape, value, masked.in_field(field), None),
+                    None => *value = mask(None),
                 }
             }
         }
-        (Shape::Text(_), Value::String(text)) if !secret || template::is_bare(text) => {}
-        (Shape::Text(_), value @ Value::String(_)) => mask(value, index),
+        (Shape::Text(_), Value::String(text)) if !masked.covers(text) => {}
         (Shape::Count(..), Value::Number(_)) | (Shape::Flag, Value::Bool(_)) => {}
         (Shape::OneOf(known), Value::String(text)) if known.contains(&text.as_str()) => {}
-        (Shape::Object(_), Value::Object(_)) => {}
+        (Shape::Object(_), value @ Value::Object(_)) => hide_in_free_object(value, masked, None),
         // A value of the wrong kind belongs to a newer build, or is a slip that may be a secret.
-        (_, value) => mask(value, index),
+        (_, value) => *value = mask(index),
+    }
+}
+
+fn hide_in_free_object(value: &mut Value, masked: Masked, index: Option<usize>) {
+    match value {
+        Value::Array(items) => {
+            items.iter_mut().enumerate().for_each(|(index, item)| hide_in_free_object(item, masked, Some(index)));
+        }
+        Value::Object(entries) => {
+            entries.iter_mut().for_each(|(name, entry)| hide_in_free_object(entry, masked.in_free_field(name), None));
+        }
+        Value::String(text) if masked.covers(text) => *value = mask(index),
+        Value::String(_) | Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+fn mask(index: Option<usize>) -> Value {
+    match index {
+        Some(index) => format!("{MASK_BEGINS} {}>", index + 1).into(),
+        None => MASK.into(),
     }
 }
 
@@ -135,20 +167,20 @@ fn put_back(
     shape: &Shape,
     value: &mut Value,
     earlier: Option<&Value>,
-    secret: bool,
+    masked: Masked,
     at: &At,
     problems: &mut Vec<Problem>,
 ) {
     match (shape, value) {
         (Shape::List(of), Value::Array(items)) => {
             for (index, item) in items.iter_mut().enumerate() {
-                let from = item.as_str().and_then(masked_index).unwrap_or(index);
-                put_back(of, item, earlier.and_then(|list| list.get(from)), secret, &at.item(index), problems);
+                let earlier = earlier_item(earlier, item, index);
+                put_back(of, item, earlier, masked, &at.item(index), problems);
             }
         }
         (Shape::Named(_, of), Value::Object(entries)) => {
             for (name, entry) in entries {
-                put_back(of, entry, earlier.and_then(|map| map.get(name)), secret, &at.key(name), problems);
+                put_back(of, entry, earlier.and_then(|map| map.get(name)), masked, &at.key(name), problems);
             }
         }
         (Shape::Fields(fields), Value::Object(entries)) => {
@@ -156,15 +188,47 @@ fn put_back(
                 let earlier = earlier.and_then(|map| map.get(key));
                 let at = at.key(key);
                 match known(fields, key) {
-                    Some(field) => put_back(&field.shape, value, earlier, secret || field.secret, &at, problems),
+                    Some(field) => put_back(&field.shape, value, earlier, masked.in_field(field), &at, problems),
                     None => unmask(value, earlier, &at, problems),
                 }
             }
         }
+        (Shape::Object(_), value @ Value::Object(_)) => put_back_in_free_object(value, earlier, masked, at, problems),
         // Only a value of the wrong kind was masked here.
-        (Shape::Text(_), Value::String(_)) if !secret && earlier.is_none_or(Value::is_string) => {}
+        (Shape::Text(_), Value::String(_))
+            if matches!(masked, Masked::None) && earlier.is_none_or(Value::is_string) => {}
         (_, value) => unmask(value, earlier, at, problems),
     }
+}
+
+fn put_back_in_free_object(
+    value: &mut Value,
+    earlier: Option<&Value>,
+    masked: Masked,
+    at: &At,
+    problems: &mut Vec<Problem>,
+) {
+    match (masked, value) {
+        (_, Value::Array(items)) => {
+            for (index, item) in items.iter_mut().enumerate() {
+                let earlier = earlier_item(earlier, item, index);
+                put_back_in_free_object(item, earlier, masked, &at.item(index), problems);
+            }
+        }
+        (_, Value::Object(entries)) => {
+            for (name, entry) in entries {
+                let earlier = earlier.and_then(|map| map.get(name));
+                put_back_in_free_object(entry, earlier, masked.in_free_field(name), &at.key(name), problems);
+            }
+        }
+        (Masked::None, _) => {}
+        (Masked::Unless(_), value) => unmask(value, earlier, at, problems),
+    }
+}
+
+/// The counterpart of a list's item: the one that its mask names, or else the one at the same position.
+fn earlier_item<'a>(earlier_list: Option<&'a Value>, item: &Value, index: usize) -> Option<&'a Value> {
+    earlier_list?.get(item.as_str().and_then(masked_index).unwrap_or(index))
 }
 
 fn unmask(value: &mut Value, earlier: Option<&Value>, at: &At, problems: &mut Vec<Problem>) {

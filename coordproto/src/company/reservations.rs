@@ -52,7 +52,7 @@ mod tests {
             "templates": {"t": {"budget": {"day": 900, "reserve": true}}},
             "roles": {
                 "a": {"template": "t"},
-                "b": {"template": "t", "budget": {"day": 5}, "body": {"max_tokens": null}},
+                "b": {"template": "t", "budget": {"day": 5, "reserve": false}, "body": {"max_tokens": null}},
                 "c": {"budget": {"reserve": true}, "body": {"max_completion_tokens": 20}},
             },
         });

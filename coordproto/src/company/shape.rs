@@ -38,6 +38,8 @@ pub(crate) struct Field {
     pub(crate) required: bool,
     /// Whether its texts are masked in answers.
     pub(crate) secret: bool,
+    /// For a field that can contain a credential among other things: whether answers may show one of its texts.
+    pub(crate) is_harmless: Option<fn(&str) -> bool>,
     /// The first version of the document that has it.
     pub(crate) since: u32,
     /// The limit in a new document: characters of a text, items of a list, entries of a map, or bytes of a free object.
@@ -47,7 +49,7 @@ pub(crate) struct Field {
 }
 
 pub(crate) const fn field(name: &'static str, shape: Shape, about: &'static str) -> Field {
-    Field { name, about, shape, required: false, secret: false, since: 1, most: None, each: None }
+    Field { name, about, shape, required: false, secret: false, is_harmless: None, since: 1, most: None, each: None }
 }
 
 impl Field {
@@ -57,6 +59,10 @@ impl Field {
 
     pub(crate) const fn secret(self) -> Field {
         Field { secret: true, ..self }
+    }
+
+    pub(crate) const fn masked_unless(self, is_harmless: fn(&str) -> bool) -> Field {
+        Field { is_harmless: Some(is_harmless), ..self }
     }
 
     pub(crate) const fn since(self, since: u32) -> Field {

@@ -38,6 +38,11 @@ impl Template {
         references(&self.0)
     }
 
+    /// Whether it has a variable in another syntax, such as `$NAME`, which is not resolved.
+    pub fn has_foreign_reference(&self) -> bool {
+        has_foreign_reference(&self.0)
+    }
+
     /// The text with every reference replaced by what `lookup` knows. The caller keeps the result in memory only.
     ///
     /// # Errors
@@ -89,13 +94,32 @@ pub(super) fn is_sound(text: &str) -> bool {
 
 /// Whether a text holds no letter of a secret: references alone, or the scheme of an `Authorization` header before them.
 pub(super) fn is_bare(text: &str) -> bool {
+    references(text).next().is_some() && matches!(&*literals(text), "" | "Bearer " | "Basic " | "Token ")
+}
+
+/// A text without its references.
+pub(super) fn literals(text: &str) -> String {
     let literal = |part| match part {
         Part::Text(text) => text,
         Part::Reference(_) => "",
-        Part::Broken => "broken",
+        Part::Broken => "${",
     };
-    let literals: String = parts(text).map(literal).collect();
-    references(text).next().is_some() && matches!(&*literals, "" | "Bearer " | "Basic " | "Token ")
+    parts(text).map(literal).collect()
+}
+
+pub(super) fn is_upper_case(name: &str) -> bool {
+    is_variable(name) && !name.bytes().any(|byte| byte.is_ascii_lowercase())
+}
+
+/// Whether a text has a variable in the syntax of a shell or a template engine. A script for `sh -c` may have one.
+pub(super) fn has_foreign_reference(text: &str) -> bool {
+    let text = text.strip_prefix("Bearer ").unwrap_or(text);
+    let within = |open, close| text.strip_prefix(open).and_then(|rest: &str| rest.strip_suffix(close));
+    if within("{{", "}}").or_else(|| within("$(", ")")).is_some() || within("%", "%").is_some_and(is_upper_case) {
+        return true;
+    }
+    let mut words = text.split(|letter: char| !(letter.is_ascii_alphanumeric() || matches!(letter, '_' | '$')));
+    !text.contains(' ') && words.any(|word| word.strip_prefix('$').is_some_and(is_upper_case))
 }
 
 pub(super) fn references(text: &str) -> impl Iterator<Item = &str> {

@@ -9,6 +9,7 @@ mod changes;
 mod cron;
 pub(crate) mod generated;
 mod limits;
+mod masks;
 pub(crate) mod page;
 mod previews;
 mod senders;

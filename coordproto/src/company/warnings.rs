@@ -12,6 +12,7 @@ use super::format::Format;
 use super::ignore::{IgnoreRule, pointer_surprise};
 use super::problem::{At, Problem};
 use super::shape::{Shape, is_note};
+use super::template::{has_foreign_reference, is_upper_case};
 use super::{cron, each_part, template};
 use crate::tally::Ceilings;
 use crate::window::Period;
@@ -29,7 +30,6 @@ const NOT_RESOLVED: &str = "sent verbatim; a reference is not resolved here";
 pub(super) fn of(company: &Company, document: &Value) -> Vec<Problem> {
     let mut found = Found::default();
     seats(company, &mut found);
-    replaced_budgets(company, document, &mut found);
     servers_and_providers(company, &mut found);
     integrations(company, document, &mut found);
     walk(&COMPANY, document, false, &At::Root, &mut found);
@@ -131,22 +131,6 @@ fn budget(ceilings: &Ceilings, company: Option<&Ceilings>, at: &At, found: &mut 
             continue;
         };
         found.add(&at.key(&period.to_string()), rule);
-    }
-}
-
-fn replaced_budgets(company: &Company, document: &Value, found: &mut Found) {
-    for (handle, role) in &company.roles {
-        let Some(template) = &role.template else { continue };
-        // An empty budget is the way to remove all ceilings.
-        let Some(own) = document["roles"][handle]["budget"].as_object().filter(|own| !own.is_empty()) else { continue };
-        let shared = &document["templates"][template]["budget"];
-        let ceilings = Period::ALL.into_iter().map(Period::name).filter(|name| shared[name].is_number());
-        let reserve = (shared["reserve"] == true && !company.reserves(None)).then_some("reserve");
-        let lost = Vec::from_iter(ceilings.chain(reserve).filter(|name| !own.contains_key(*name))).join(", ");
-        if !lost.is_empty() {
-            let rule = format!("replaces the template's whole budget. The seat loses what it does not repeat: {lost}");
-            found.add(&At::Root.key("roles").key(handle).key("budget"), &rule);
-        }
     }
 }
 
@@ -291,21 +275,6 @@ fn of_text(format: Format, text: &str, secret: bool, at: &At) -> Option<&'static
         }
         _ => None,
     }
-}
-
-fn is_upper_case(name: &str) -> bool {
-    template::is_variable(name) && !name.bytes().any(|byte| byte.is_ascii_lowercase())
-}
-
-/// Whether a text has a variable in the syntax of a shell or a template engine. A script for `sh -c` may have one.
-fn has_foreign_reference(text: &str) -> bool {
-    let text = text.strip_prefix("Bearer ").unwrap_or(text);
-    let within = |open, close| text.strip_prefix(open).and_then(|rest: &str| rest.strip_suffix(close));
-    if within("{{", "}}").or_else(|| within("$(", ")")).is_some() || within("%", "%").is_some_and(is_upper_case) {
-        return true;
-    }
-    let mut words = text.split(|letter: char| !(letter.is_ascii_alphanumeric() || matches!(letter, '_' | '$')));
-    !text.contains(' ') && words.any(|word| word.strip_prefix('$').is_some_and(is_upper_case))
 }
 
 /// A text of several lines, such as a script or a certificate, rightly ends with a line end.

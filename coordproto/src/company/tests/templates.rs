@@ -40,7 +40,7 @@ fn template_that_no_seat_names_is_a_warning() {
 }
 
 #[test]
-fn budget_that_drops_a_part_of_the_templates_is_a_warning() {
+fn budget_that_drops_a_part_of_the_templates_is_refused_only_in_a_new_document() {
     let desk = json!({"desk": {"provider": "fast", "budget": {"day": 9, "month": 90, "reserve": true}}});
     for (budget, lost) in [
         (json!({"reserve": true}), Some("day, month")),
@@ -49,8 +49,12 @@ fn budget_that_drops_a_part_of_the_templates_is_a_warning() {
         (json!({}), None),
     ] {
         let roles = json!({"ada": {"template": "desk", "budget": budget, "body": {"max_tokens": 1}}});
-        let company = Company::read(&with_templates(&desk, &roles)).unwrap();
-        let warning = company.warnings().iter().find(|warning| warning.path == "roles.ada.budget");
-        assert_eq!(warning.and_then(|warning| warning.rule.rsplit(": ").next()), lost, "{budget}");
+        let document = with_templates(&desk, &roles);
+        let refusal = Company::read(&document).err().map(|problems| problems.all()[0].to_string());
+        let want = lost.map(|lost| {
+            format!("roles.ada.budget: replaces the template's whole budget, so it must also state {lost}. Write {{}} for none")
+        });
+        assert_eq!(refusal, want, "{budget}");
+        Company::adopt(&document).unwrap();
     }
 }

@@ -95,7 +95,7 @@ fn value_that_does_not_do_what_it_says_is_one_warning() {
         ("", "public_url", json!("https://a:99999/"), "the port"),
         ("/providers/main", "base_url", json!("http://localhost:11434v1"), "the port"),
         ("/providers/main", "model", json!("$MODEL"), "only ${NAME}"),
-        ("/providers/main", "api_keys", json!(["$TOK_KEY"]), "only ${NAME}"),
+        ("/providers/main", "model", json!("$TOK_MODEL"), "only ${NAME}"),
         ("/providers/main", "api_keys", json!(["Bearer ${KEY}"]), "state the key alone"),
         ("/providers/main", "api_keys", json!(["${A},${B}"]), "an item of its own"),
         ("/providers/main/headers", "A", json!("Bearer $TOK"), "only ${NAME}"),

@@ -67,6 +67,8 @@ pub struct Node {
     pub max_concurrent: u32,
     /// How long a running turn may go on after the node began to give up its seat.
     pub drain_seconds: u64,
+    /// Whether the API and the brokers may use plain text beyond loopback.
+    pub trusted_network: bool,
 }
 
 /// The roles of a node. A node without roles in its file has all.
@@ -75,7 +77,7 @@ pub const ROLES: &[&str] = &["seats", "workers", "ingress", "data"];
 impl Default for Node {
     fn default() -> Node {
         let roles = ROLES.iter().map(|role| (*role).to_owned()).collect();
-        Node { id: None, roles, labels: BTreeMap::new(), max_concurrent: 32, drain_seconds: 20 }
+        Node { id: None, roles, labels: BTreeMap::new(), max_concurrent: 32, drain_seconds: 20, trusted_network: false }
     }
 }
 

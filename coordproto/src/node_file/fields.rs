@@ -50,6 +50,11 @@ const NODE: Shape = Shape::Fields(&[
         Shape::Count(0, 3600),
         "How long a running turn may go on when the node stops. The next holder continues it. 20 by default.",
     ),
+    field(
+        "trusted_network",
+        Shape::Flag,
+        "Lets the API and the brokers use plain text beyond loopback, as in a VPN or behind a proxy with TLS. false by default.",
+    ),
 ]);
 
 const COORDINATION: Shape = Shape::Fields(&[
@@ -76,8 +81,12 @@ const STREAM: Shape = Shape::Fields(&[
         Shape::OneOf(&["embedded", "nats", "memory"]),
         "`embedded`, the default: the node runs its broker. `nats`: it runs elsewhere. `memory`: none, for tests.",
     ),
-    field("urls", Shape::List(&SECRET), "The addresses for `nats`, as in `nats://crewlet:${NATS_PASSWORD}@10.0.0.9`.")
-        .secret(),
+    field(
+        "urls",
+        Shape::List(&SECRET),
+        "The addresses for `nats`, as in `tls://crewlet:${NATS_PASSWORD}@nats.example.com`.",
+    )
+    .secret(),
     field(
         "store_dir",
         Shape::Text(Format::Empty),
@@ -140,7 +149,7 @@ const CLUSTER: Shape = Shape::Fields(&[
     field("secret_file", FREE, "A file with the secret."),
     field("previous_secret", SECRET, "The secret before a rotation, until every node has the new one.").secret(),
     field("previous_secret_file", FREE, "A file with the previous secret."),
-    field("tls", TLS, "The certificates of the brokers. Without them, routes are plain text."),
+    field("tls", TLS, "The certificates of the brokers. Members on other hosts need them."),
     field("clients", CLIENTS, "Lets a member with `tls` listen for client nodes."),
 ]);
 
@@ -156,12 +165,7 @@ const JOIN: Shape = Shape::Fields(&[
 ]);
 
 const TLS: Shape = Shape::Fields(&[
-    field(
-        "certificate",
-        FREE,
-        "The PEM file of this broker's certificate. Without `tls`, the brokers send plain text to each other.",
-    )
-    .required(),
+    field("certificate", FREE, "The PEM file of this broker's certificate.").required(),
     field("key", FREE, "The PEM file of its key.").required(),
     field("ca", FREE, "The PEM file of the authority that signed the certificates of all brokers.").required(),
 ]);
@@ -191,7 +195,7 @@ const API: Shape = Shape::Fields(&[
     field("host", FREE, "The address on which the API and the probes listen. `127.0.0.1` by default."),
     field("port", Shape::Count(0, 65_535), "Their port. 8080 by default. 0: no API and no probes."),
     field("auth", AUTH, "Who may use it."),
-    field("tls", API_TLS, "The certificate for HTTPS. Without it, the API and the probes speak plain HTTP."),
+    field("tls", API_TLS, "The certificate for HTTPS. An API beyond loopback needs it."),
 ]);
 
 const API_TLS: Shape = Shape::Fields(&[
@@ -216,7 +220,7 @@ const TOKEN: Shape = Shape::Fields(&[
     field("token_file", FREE, "A file with the token."),
     field(
         "scopes",
-        Shape::List(&Shape::OneOf(&["read", "send", "coordinate", "backup", "operate"])),
+        Shape::List(&Shape::OneOf(&["read", "send", "coordinate", "backup", "metrics", "operate"])),
         "What the token may do. `operate` includes the others. All by default.",
     ),
     field(

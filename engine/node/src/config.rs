@@ -10,6 +10,7 @@ mod external;
 mod join;
 mod keys;
 mod logging;
+mod network;
 mod references;
 mod report;
 mod upkeep;
@@ -348,6 +349,7 @@ impl<'a> Resolver<'a> {
             None => self.data("store.path").join("node.db"),
         };
         let broker = self.broker(&file, &node, &store);
+        self.require_tls(&file, &broker);
         let keyring = self.keyring(&file.secrets, &broker, &store);
         let mut api = None;
         let mut certificate = None;

@@ -240,9 +240,6 @@ async fn listen(config::Api { host, port, .. }: &config::Api, tls: bool) -> Resu
     let failed = |source| RunError::Listen { host: host.clone(), port: *port, source };
     let listener = TcpListener::bind((&**host, *port)).await.map_err(failed)?;
     tracing::info!(host, port, tls, "http_listening");
-    if http::tls::is_exposed(listener.local_addr().map_err(failed)?.ip(), tls) {
-        tracing::warn!(host, note = "tokens cross the network in plain text; set api.tls", "api_without_tls");
-    }
     Ok(listener)
 }
 

@@ -44,9 +44,7 @@ pub(crate) fn check(bytes: &[u8], file: Option<&Path>, kind: Option<Kind>) -> Re
         match kind.or_else(|| Kind::of(&parsed.value)) {
             Some(Kind::Company) => Ok(company(&parsed)),
             Some(Kind::Node) => as_node(),
-            None if parsed.value.is_null() => Err(Finding::whole(
-                "the file is empty; only a node file may be, so give --kind node for one".to_owned(),
-            )),
+            None if parsed.value.is_null() => Err(Finding::whole("the file is empty".to_owned())),
             None => {
                 let ask = "no key tells whether this is a company document or a node file; give --kind company or --kind node";
                 let mut problems = parsed.findings(&[]);

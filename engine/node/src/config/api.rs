@@ -69,7 +69,7 @@ impl Resolver<'_> {
     fn scopes(&mut self, index: usize, token: &node_file::Token) -> Scopes {
         let Some(names) = &token.scopes else { return Scopes::ALL };
         if names.is_empty() {
-            let rule = "at least one of read, send and operate; leave the key out for all";
+            let rule = "at least one scope, such as read; leave the key out for all";
             self.refuse(format!("api.auth.tokens[{index}].scopes"), rule);
         }
         let scopes = Vec::<Scope>::deserialize(Value::from(names.clone()));

@@ -9,6 +9,7 @@ use coordproto::node_file;
 use engine::broker::{ClusterSettings, RouteTls, Secret};
 
 use super::Resolver;
+use super::network::{host_of, ip_of};
 
 /// The port of the brokers' routes.
 const ROUTES_PORT: u16 = 6222;
@@ -63,19 +64,13 @@ impl Resolver<'_> {
 /// of a NAT, or a name that resolves later. The server accepts IPv4 and IPv6 on either wildcard.
 fn listen_on(peers: &BTreeMap<String, String>, node: &str) -> IpAddr {
     let own = peers.get(node);
-    match own.or_else(|| peers.values().next()).and_then(|address| ip_of(address)) {
+    match own.or_else(|| peers.values().next()).and_then(|address| ip_of(host_of(address))) {
         Some(ip) if ip.is_loopback() && own.is_some() => ip,
         Some(IpAddr::V4(ip)) if ip.is_loopback() => Ipv4Addr::LOCALHOST.into(),
         Some(IpAddr::V6(ip)) if ip.is_loopback() => ip.into(),
         Some(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
         Some(IpAddr::V4(_)) | None => Ipv4Addr::UNSPECIFIED.into(),
     }
-}
-
-/// The IP address in `host:port`. `None` for a name other than `localhost`.
-fn ip_of(address: &str) -> Option<IpAddr> {
-    let host = address.rsplit_once(':')?.0.trim_matches(['[', ']']);
-    if host.eq_ignore_ascii_case("localhost") { Some(Ipv4Addr::LOCALHOST.into()) } else { host.parse().ok() }
 }
 
 #[cfg(test)]

@@ -38,6 +38,14 @@ impl Resolver<'_> {
     /// A secret that stands in the node file, or in a file of its own.
     pub(super) fn secret(&mut self, key: &str, text: Option<&Template>, file: Option<&str>) -> String {
         let found = match text {
+            // Anyone could guess it.
+            Some(text) if text.has_foreign_reference() => {
+                self.unusable(
+                    key,
+                    "only ${NAME} is a variable. If this text itself is the secret, put it into a file or a variable",
+                );
+                None
+            }
             Some(text) => self.fill(text).map_err(|unset| self.lack(key, unset)).ok(),
             None => self.secret_file(&format!("{key}_file"), file.unwrap_or_default()),
         };

@@ -10,6 +10,7 @@ use engine::env::Env;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use super::network::host_of;
 use super::{Broker, Resolver};
 use crate::cluster::certificates::Files;
 use crate::duties::backups::Schedule;
@@ -28,7 +29,7 @@ impl Resolver<'_> {
     /// A digest of each section, without what a reload applies.
     pub(super) fn fixed_sections(&self) -> BTreeMap<String, [u8; 32]> {
         let mut fixed = self.value.clone();
-        for (section, key) in [("/api/auth", "tokens"), ("/secrets", "keys"), ("/secrets", "active_key_id")] {
+        for (section, key) in [("/api", "auth"), ("/secrets", "keys"), ("/secrets", "active_key_id")] {
             if let Some(Value::Object(section)) = fixed.pointer_mut(section) {
                 section.remove(key);
             }
@@ -45,8 +46,7 @@ impl Resolver<'_> {
             && let Some(cluster) = &broker.cluster
             && let Some(tls) = cluster.tls.clone()
         {
-            let host =
-                cluster.peers.get(node).and_then(|address| Some(address.rsplit_once(':')?.0.trim_matches(['[', ']'])));
+            let host = cluster.peers.get(node).map(|address| host_of(address));
             certificates.push(Files::Routes(tls, host.map(str::to_owned)));
         }
         // A missing file has its own report, and a pipe can be read only once.

@@ -1,8 +1,7 @@
 //! The API's certificate for HTTPS, which a running node can read again.
 //!
-//! Uses `rustls`. Tests: in this file, and `engine/node/tests/node/access/https.rs`.
+//! Uses `rustls`. Tests: `engine/node/tests/node/access/https.rs`.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -90,26 +89,5 @@ fn unreadable(error: pem::Error, what: &str) -> String {
         pem::Error::NoItemsFound => format!("it has no {what} in PEM format"),
         // The parser's text can quote a line of the key.
         _ => "its PEM text is damaged, incomplete or encrypted".to_owned(),
-    }
-}
-
-/// Whether tokens cross a network in plain text to reach a listener at this address.
-pub(crate) fn is_exposed(address: IpAddr, has_tls: bool) -> bool {
-    !has_tls && !address.to_canonical().is_loopback()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn api_is_exposed_beyond_loopback_without_tls() {
-        for address in ["0.0.0.0", "::", "192.0.2.1", "2001:db8::1", "::ffff:192.0.2.1"] {
-            let address = address.parse().unwrap();
-            assert!(is_exposed(address, false) && !is_exposed(address, true), "{address}");
-        }
-        for address in ["127.0.0.1", "127.8.9.1", "::1", "::ffff:127.0.0.1"] {
-            assert!(!is_exposed(address.parse().unwrap(), false), "{address}");
-        }
     }
 }

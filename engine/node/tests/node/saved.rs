@@ -4,6 +4,7 @@
 mod check;
 mod commands;
 mod files;
+mod network;
 mod nodes;
 mod spellings;
 

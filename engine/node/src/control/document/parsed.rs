@@ -77,8 +77,9 @@ pub(crate) fn parse(bytes: &[u8], syntax: Syntax, kind: Kind) -> Result<Parsed, 
         return Err(places::findings(&text, vec![flaw]).remove(0));
     }
     // A failed export leaves an empty file. With the defaults, a member would start as a fleet of its own.
+    let empty_node_file = || Finding::whole("the node file is empty; for the defaults, name no file".to_owned());
     if kind == Kind::Node && text.trim().is_empty() {
-        return Err(Finding::whole("the node file is empty; for the defaults, name no file".to_owned()));
+        return Err(empty_node_file());
     }
     let built = match syntax {
         Syntax::Json => from_json::build(&text),
@@ -94,6 +95,10 @@ pub(crate) fn parse(bytes: &[u8], syntax: Syntax, kind: Kind) -> Result<Parsed, 
     let is_malformed = !flaws.is_empty() || tree.root.is_none();
     let typing::Typed { mut value, flaws: unclear, warnings } = typing::value(&tree, &kind.expected());
     flaws.extend(unclear);
+    let has_no_key = value.is_null() || value.as_object().is_some_and(Map::is_empty);
+    if kind == Kind::Node && has_no_key && flaws.is_empty() {
+        return Err(empty_node_file());
+    }
     match &mut value {
         Value::Object(entries) => drop(entries.remove("$schema")),
         Value::Null if kind == Kind::Node => value = Map::new().into(),

@@ -97,7 +97,7 @@ async fn fields_of_both_files_are_accepted_at_their_limits_and_refused_above() {
         (
             "roles, URLs, keys or tokens of a node",
             50,
-            &|count| json!({"stream": {"type": "nats", "urls": (0..count).map(|nth| format!("nats://n{nth}")).collect::<Vec<_>>()}}),
+            &|count| json!({"stream": {"type": "nats", "urls": (0..count).map(|nth| format!("tls://n{nth}")).collect::<Vec<_>>()}}),
         ),
         (
             "the id of a token, which names the operator",

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-const PEERS: &str = "peers = {n1 = '10.0.0.1:1', n2 = '10.0.0.2:1', n3 = '10.0.0.3:1'}";
+const PEERS: &str = "peers = {n1 = '127.0.0.1:1', n2 = '127.0.0.2:1', n3 = '127.0.0.3:1'}";
 
 /// A user's CI has neither the variables nor the secret files of a node.
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn setting_without_effect_is_named() {
     let secret = ("S", "a secret of the fleet");
     for (toml, variable, words) in [
         ("stream = {type = 'memory', store_dir = 'a'}", secret, "stream.store_dir: no effect with stream.type memory"),
-        ("stream = {type = 'nats', urls = ['nats://a'], store_dir = 'a'}", secret, "stream.store_dir: no effect"),
+        ("stream = {type = 'nats', urls = ['tls://a'], store_dir = 'a'}", secret, "stream.store_dir: no effect"),
         (
             &format!("coordination.lease_ttl_seconds = 19\n{cluster}"),
             secret,
@@ -99,7 +99,7 @@ async fn setting_without_effect_is_named() {
         ("node.roles = ['seats', 'ingress', 'workers']", secret, "node.roles: without data"),
         ("api.auth.tokens = []", secret, "api.auth.tokens: an empty list"),
         ("api = {port = 0, host = '::'}", secret, "api.host: no effect"),
-        ("api.host = 'localhost:80'", secret, "api.host: a name or an IP address"),
+        ("node.trusted_network = true\napi.host = 'localhost:80'", secret, "api.host: a name or an IP address"),
         ("node.labels.x-note = 'a'", secret, "node.labels.x-note: this is a label"),
         (&cluster.replace("n3", "x-n3"), secret, "stream.cluster.peers.x-n3: this is a member"),
         (&format!("node.id = 'N1'\n{cluster}"), secret, "stream.cluster.peers: the member n1 differs"),
@@ -132,7 +132,7 @@ async fn bucket_size_with_a_unit_is_a_size() {
         ("'1048577 GiB'", "default = 1073742848: a whole number from 1 to 1073741824"),
         ("'1k'", "default = \"1k\": a whole number"),
     ] {
-        let toml = format!("stream = {{type = 'nats', urls = ['nats://a'], bucket_mib.default = {size}}}");
+        let toml = format!("stream = {{type = 'nats', urls = ['tls://a'], bucket_mib.default = {size}}}");
         let (_, output) = files.check(&toml, &[]).await;
         assert!(output.contains(words), "{size}: {output}");
     }

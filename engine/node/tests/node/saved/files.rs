@@ -6,7 +6,8 @@ use engine::broker::{Auth, NodeSettings};
 use super::*;
 
 const SECRET: &str = "a secret of the fleet";
-const CLUSTER: &str = "[stream.cluster]\nname = 'c'\npeers = {a = '10.0.0.1:1', b = '10.0.0.2:1', c = '10.0.0.3:1'}\n";
+const CLUSTER: &str =
+    "[stream.cluster]\nname = 'c'\npeers = {a = '127.0.0.1:1', b = '127.0.0.2:1', c = '127.0.0.3:1'}\n";
 
 fn embedded(settings: Settings) -> NodeSettings {
     let Broker::Embedded(broker) = settings.broker else { panic!("the default broker") };

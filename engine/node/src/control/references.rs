@@ -1,4 +1,4 @@
-//! Finds the references of the active company that have lost their values, as after the deletion of a secret.
+//! Finds the references of the active company that have no value, as on a node that lacks the variable behind a deleted secret.
 //!
 //! A node keeps the values of its last apply, so it works until it restarts. Uses `apply` and the fleet's broadcast.
 //! Tests: `control/tests/references.rs`.
@@ -78,20 +78,14 @@ pub(crate) async fn activation_warnings(Control(shared): &Control) -> Vec<String
     }
 }
 
-/// The warning about a secret that has lost its value, if the active revision uses it.
-pub(crate) async fn removal_warning(Control(shared): &Control, name: &str) -> Option<String> {
-    match shared.active_company().await {
-        Ok(company) => {
-            let paths = first_paths(company?.references().get(name)?);
-            let consequence = format!("{CONSEQUENCE}, unless it has a variable of that name");
-            // The fields come last, because a long warning loses its end.
-            Some(format!("the company still uses ${{{name}}}. {consequence}. {ADVICE}. It is in {paths}"))
-        }
-        Err(error) => Some(format!("it is unknown whether the company uses ${{{name}}}: {error}")),
-    }
-}
-
 impl SharedControl {
+    /// The fields that refer to this name in the active revision, or else in an earlier one that this node serves.
+    pub(super) async fn fields_using(&self, name: &str) -> Result<Option<String>, ActivateError> {
+        let fields = |company: &Company| company.references().get(name).map(|paths| first_paths(paths));
+        let in_active = self.active_company().await?.as_ref().and_then(fields);
+        Ok(in_active.or_else(|| fields(&self.deps.runtime.current()?.company)))
+    }
+
     /// Lets every node check its company. A node that misses the message finds the fault at its next apply.
     pub(super) async fn announce_removal(&self, name: &str) {
         if let Err(error) = self.deps.plane.broadcast().send(SECRET_REMOVED, name.to_owned().into()).await {

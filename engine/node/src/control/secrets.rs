@@ -11,7 +11,7 @@ use coordproto::record::secret::{Sealed, Secret};
 use jiff::Timestamp;
 use zeroize::Zeroizing;
 
-use super::{Author, Control};
+use super::{ActivateError, Author, Control};
 use crate::api::config::Verdict;
 use crate::api::payload::{Payload, SecretUsed};
 use crate::local::LocalError;
@@ -61,6 +61,17 @@ pub enum SecretError {
         /// The nodes, each with what is known about its keys.
         nodes: BTreeMap<String, Verdict>,
     },
+    /// Without the secret, a node that restarts would have no company.
+    #[error("the company still uses ${{{name}}} in {fields}")]
+    InUse {
+        /// The secret.
+        name: String,
+        /// The first fields with a reference to it.
+        fields: String,
+    },
+    /// The active company could not be read.
+    #[error("it is unknown whether the company uses the secret: {0}")]
+    UseUnknown(Box<ActivateError>),
     /// The database of a stopped node failed.
     #[error(transparent)]
     Local(LocalError),
@@ -121,18 +132,23 @@ impl Control {
             let rule = format!("a fleet has at most {SECRETS_MAX}");
             return Err(BadArgument::new(SECRETS_COUNT, (SECRETS_MAX + 1).to_string(), rule).into());
         }
-        on!(&deps.plane, store => store.secrets().put(&secret).await)?;
+        // Such a secret also hides a variable of its name.
         if !is_usable(value) {
-            self.0.announce_removal(name).await;
+            self.check_unused(name).await?;
         }
+        on!(&deps.plane, store => store.secrets().put(&secret).await)?;
         Ok(())
     }
 
-    /// Deletes a secret. Returns whether it was set.
+    /// Deletes a secret that the company does not use, or that a variable of this node replaces. Returns whether it was set.
     ///
     /// # Errors
     /// See [`SecretError`].
     pub async fn unset_secret(&self, name: &str, author: &Author) -> Result<bool, SecretError> {
+        let has_variable = (self.0.options.environment)(name).is_some_and(|value| !value.is_empty());
+        if !has_variable && on!(&self.0.deps.plane, store => store.secrets().get(name).await)?.is_some() {
+            self.check_unused(name).await?;
+        }
         let was_set = on!(&self.0.deps.plane, store => store.secrets().delete_current(name).await)?;
         // An earlier call may have deleted it, and ended as unknown.
         self.0.announce_removal(name).await;
@@ -142,10 +158,18 @@ impl Control {
         }
         Ok(was_set)
     }
+
+    async fn check_unused(&self, name: &str) -> Result<(), SecretError> {
+        match Box::pin(self.0.fields_using(name)).await {
+            Ok(None) => Ok(()),
+            Ok(Some(fields)) => Err(SecretError::InUse { name: name.to_owned(), fields }),
+            Err(error) => Err(SecretError::UseUnknown(Box::new(error))),
+        }
+    }
 }
 
 /// Whether a reference can resolve to these bytes.
-pub(crate) fn is_usable(value: &[u8]) -> bool {
+fn is_usable(value: &[u8]) -> bool {
     !value.is_empty() && std::str::from_utf8(value).is_ok()
 }
 

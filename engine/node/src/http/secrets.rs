@@ -12,11 +12,10 @@ use utoipa::IntoParams;
 use super::Plane;
 use super::auth::Operator;
 use super::description::Raw;
-use super::extract::Warnings;
 use crate::api::error::{ApiError, Problem};
 use crate::api::secrets::{Forgotten, Rekeyed, Row, Rows};
 use crate::control::lost_key::{self, ForgetError};
-use crate::control::{Author, AuthorKind, SECRETS_COUNT, SecretError, is_usable, removal_warning};
+use crate::control::{Author, AuthorKind, SECRETS_COUNT, SecretError};
 use crate::runtime::values::entered;
 
 impl From<SecretError> for ApiError {
@@ -30,8 +29,10 @@ impl From<SecretError> for ApiError {
             SecretError::KeyMissing { nodes, .. } => new(StatusCode::CONFLICT, "key_missing")
                 .hint("add the key to `secrets.keys` in the files of these nodes, and restart them")
                 .listing(nodes.iter().map(|(node, verdict)| Problem::node(node, verdict))),
+            SecretError::InUse { .. } => new(StatusCode::CONFLICT, "secret_in_use")
+                .hint("first apply a company without the reference. Only the credential's provider can stop its use at once"),
             SecretError::Local(error) => error.into(),
-            SecretError::Fleet(_) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
+            SecretError::Fleet(_) | SecretError::UseUnknown(_) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             SecretError::TooLarge(_) => new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
             SecretError::Store(Error::BadArgument(bad)) if bad.what == SECRETS_COUNT => {
                 new(StatusCode::CONFLICT, "too_many_secrets").hint("`crewlet secrets unset` deletes one")
@@ -97,7 +98,7 @@ pub(super) async fn put(
     Path(name): Path<String>,
     Query(reading): Query<Reading>,
     body: Bytes,
-) -> Result<(StatusCode, Warnings, ()), ApiError> {
+) -> Result<StatusCode, ApiError> {
     let text = (!reading.exact).then(|| entered(&body)).transpose().map_err(|why| {
         ApiError::new(StatusCode::BAD_REQUEST, "bad_value")
             .detail(why)
@@ -105,34 +106,24 @@ pub(super) async fn put(
     })?;
     let value = text.as_ref().map_or(&body[..], |text| text.as_bytes());
     control.set_secret(&name, value, &Author { name: operator.0, kind: AuthorKind::Operator }).await?;
-    let mut warnings = Warnings::default();
-    if !is_usable(value)
-        && let Some(warning) = Box::pin(removal_warning(&control, &name)).await
-    {
-        warnings.add(format!("a value that is empty or not UTF-8 counts as not set, and {warning}"));
-    }
-    Ok((StatusCode::NO_CONTENT, warnings, ()))
+    Ok(StatusCode::NO_CONTENT)
 }
 
-/// Deletes a secret. A warning names the fields of the company that use it.
+/// Deletes a secret that the company does not use.
 #[utoipa::path(delete, path = "/secrets/{name}", operation_id = "delete_secret", tag = "secrets",
     security(("token" = ["operate"])),
     params(("name" = String, Path, description = "The secret's name.")),
-    responses((status = 204), (status = 404, body = ApiError))
+    responses((status = 204), (status = 404, body = ApiError), (status = 409, body = ApiError))
 )]
 pub(super) async fn delete(
     operator: Operator,
     Plane(control): Plane,
     Path(name): Path<String>,
-) -> Result<(StatusCode, Warnings, ()), ApiError> {
+) -> Result<StatusCode, ApiError> {
     if !control.unset_secret(&name, &Author { name: operator.0, kind: AuthorKind::Operator }).await? {
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_secret"));
     }
-    let mut warnings = Warnings::default();
-    if let Some(warning) = Box::pin(removal_warning(&control, &name)).await {
-        warnings.add(warning);
-    }
-    Ok((StatusCode::NO_CONTENT, warnings, ()))
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Seals secrets, configurations and stored revisions with the active key, for some seconds. Repeat it while the answer says `more`.

@@ -133,7 +133,7 @@ async fn rekey_says_what_it_sealed_and_which_node_stops_it() {
 }
 
 #[tokio::test]
-async fn loss_of_a_secret_that_the_company_uses_is_a_warning_of_each_command() {
+async fn secret_that_the_company_uses_is_neither_deleted_nor_emptied() {
     let node = Served::start().await;
     for name in ["FIRST", "SECOND", "UNUSED"] {
         assert_eq!(run(&node, &["secrets", "set", name], VALUE).await.0, 0);
@@ -141,15 +141,19 @@ async fn loss_of_a_secret_that_the_company_uses_is_a_warning_of_each_command() {
     let main = json!({"base_url": "http://localhost", "model": "m", "api_keys": ["${FIRST}", "${SECOND}"]});
     let company = json!({"name": "one", "providers": {"main": main}}).to_string();
     assert_eq!(run(&node, &["config", "apply", "-", "--wait"], &company).await.0, 0);
+    assert_eq!(run(&node, &["secrets", "unset", "UNUSED"], "").await.0, 0);
     for (command, field) in [
-        (&["secrets", "unset", "UNUSED"][..], None),
-        (&["config", "reload"], None),
-        (&["secrets", "unset", "FIRST"], Some("providers.main.api_keys[0]")),
-        (&["config", "reload"], Some("providers.main.api_keys[0]")),
-        (&["secrets", "set", "SECOND", "--exact"], Some("providers.main.api_keys[1]")),
+        (&["secrets", "unset", "FIRST"][..], "providers.main.api_keys[0]"),
+        (&["secrets", "set", "SECOND", "--exact"], "providers.main.api_keys[1]"),
     ] {
         let (exit, _, messages) = run(&node, command, "").await;
-        assert_eq!((exit, messages.contains("warning")), (0, field.is_some()), "{command:?}: {messages}");
-        assert!(field.is_none_or(|field| messages.contains(field) && messages.contains("keep the old value")));
+        assert!(exit == 3 && messages.contains(field), "{command:?}: {exit} {messages}");
     }
+    let (exit, _, messages) = run(&node, &["config", "reload", "--wait"], "").await;
+    assert!(exit == 0 && !messages.contains("warning"), "{messages}");
+
+    assert_eq!(run(&node, &["config", "apply", "-", "--wait"], "name: two").await.0, 0);
+    assert_eq!(run(&node, &["secrets", "unset", "FIRST"], "").await.0, 0);
+    let (exit, _, messages) = run(&node, &["config", "undo"], "").await;
+    assert!(exit == 0 && messages.contains("providers.main.api_keys[0]"), "{messages}");
 }

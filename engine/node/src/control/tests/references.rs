@@ -5,7 +5,7 @@ use coordproto::fault::Kind;
 use super::rekey::ring;
 use super::*;
 use crate::api::node::MayStop;
-use crate::control::{activation_warnings, removal_warning, watch_references};
+use crate::control::{SecretError, activation_warnings, watch_references};
 use crate::observe::faults::Faults;
 
 const FIELD: &str = "providers.main.api_keys[0]";
@@ -48,7 +48,7 @@ async fn two_nodes_with_two_keys(fleet: &Fleet) -> [Watched; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn deleted_secret_is_a_warning_and_a_fault_until_its_reference_resolves() {
+async fn secret_in_use_is_deleted_only_beside_a_variable_and_is_then_a_fault_of_other_nodes() {
     let fleet = Fleet::new();
     let nodes = two_nodes_with_two_keys(&fleet).await;
     let control = &nodes[0].node.control;
@@ -61,17 +61,25 @@ async fn deleted_secret_is_a_warning_and_a_fault_until_its_reference_resolves() 
         let reasons = control.may_stop("n1").await.unwrap().unwrap().0.reasons;
         reasons.into_iter().filter(|it| it.may_stop == MayStop::No && it.why.contains(FIELD)).count()
     };
-    assert_eq!((removal_warning(control, "UNUSED").await, stop_reasons().await), (None, 0));
+    let refused = control.unset_secret("FIRST", &grace()).await;
+    assert!(matches!(&refused, Err(SecretError::InUse { fields, .. }) if fields.contains(FIELD)), "{refused:?}");
+    assert!(matches!(control.set_secret("FIRST", b"", &grace()).await, Err(SecretError::InUse { .. })));
+    assert_eq!((activation_warnings(control).await, stop_reasons().await), (Vec::new(), 0));
 
-    control.unset_secret("FIRST", &grace()).await.unwrap();
+    let delete_beside_variable = async |name: &str| {
+        nodes[0].node.variables.lock().insert(name.into(), "own".into());
+        assert!(control.unset_secret(name, &grace()).await.unwrap());
+        nodes[0].node.variables.lock().remove(name);
+    };
+    delete_beside_variable("FIRST").await;
     assert_eq!(stop_reasons().await, 1);
-    let warnings = [removal_warning(control, "FIRST").await.unwrap(), activation_warnings(control).await.concat()];
-    assert!(warnings.iter().all(|it| it.contains(FIELD) && it.contains("keep the old value")), "{warnings:?}");
+    let warning = activation_warnings(control).await.concat();
+    assert!(warning.contains(FIELD) && warning.contains("keep the old value"), "{warning}");
     all_miss(&["FIRST"]).await;
     control.set_secret("FIRST", b"again", &grace()).await.unwrap();
     all_miss(&[]).await;
 
-    control.set_secret("SECOND", b"", &grace()).await.unwrap();
+    delete_beside_variable("SECOND").await;
     all_miss(&["SECOND"]).await;
     control.activate(with_keys(&["${FIRST}"])).await.unwrap();
     all_miss(&[]).await;
@@ -83,7 +91,7 @@ async fn node_that_starts_without_the_secret_has_the_fault_and_one_with_a_variab
     let fleet = Fleet::new();
     let [n1, n2] = two_nodes_with_two_keys(&fleet).await;
     n2.node.variables.lock().insert("FIRST".into(), "own".into());
-    n1.node.control.unset_secret("FIRST", &grace()).await.unwrap();
+    n2.node.control.unset_secret("FIRST", &grace()).await.unwrap();
     let n3 = Watched::start(&fleet, "n3").await;
     fleet
         .until("both have it", Duration::from_secs(10), || [&n1, &n3].iter().all(|it| it.missing() == ["FIRST"]))

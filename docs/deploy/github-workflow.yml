@@ -70,7 +70,7 @@ jobs:
           NATS_URL: ${{ secrets.NATS_URL }}
         run: |
           if [ "$GITHUB_EVENT_NAME" = schedule ]; then read -ra arguments <<<"$SOAK"; else read -ra arguments <<<"$LOAD"; fi
-          [ -z "$NATS_URL" ] || arguments+=(--url "$NATS_URL")
+          [ -z "$NATS_URL" ] || export LOADGEN_URL=$NATS_URL
           status=0
           tools/bin/loadgen "${arguments[@]}" --out report --junit report/junit.xml | tee summary.txt || status=$?
           { echo "### loadgen ${arguments[0]}: exit status $status"; echo; sed 's/^/    /' summary.txt; echo; } >>"$GITHUB_STEP_SUMMARY"

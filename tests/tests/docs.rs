@@ -166,6 +166,19 @@ fn every_link_leads_somewhere() {
     }
 }
 
+/// Every user of a host can list the arguments of its processes.
+#[test]
+fn no_command_has_a_credential_in_its_arguments() {
+    for page in pages() {
+        for (number, line) in lines(&page).1.into_iter().chain(spans(&page)) {
+            let url = line.split_once("--url ").and_then(|(_, rest)| rest.split(' ').next()).unwrap_or_default();
+            let has_password = url.contains('@') || url.contains("$(");
+            let has_token = line.contains("-H \"Authorization") || line.contains("-H \"$auth");
+            assert!(!has_password && !has_token, "{}:{number}: {line}", page.path);
+        }
+    }
+}
+
 #[test]
 fn every_path_named_is_there() {
     let known = [".rs", ".md", ".toml", ".json", ".html"];

@@ -30,8 +30,8 @@ pub(crate) struct Common {
     /// Round trip between any two brokers, like 2ms for three zones, up to 1s; defaults to plain loopback.
     #[arg(long, value_name = "TIME", value_parser = round_trip, conflicts_with = "url")]
     pub(crate) round_trip: Option<Duration>,
-    /// Addresses of a running NATS to use instead, separated by commas.
-    #[arg(long, value_name = "URL[,URL]")]
+    /// Addresses of a running NATS to use instead, separated by commas; give a password through the variable.
+    #[arg(long, value_name = "URL[,URL]", env = "LOADGEN_URL", hide_env_values = true)]
     pub(crate) url: Option<String>,
     /// Credentials file for the NATS at --url.
     #[arg(long, value_name = "FILE", requires = "url")]

@@ -252,3 +252,21 @@ async fn steal(t: &Locks, resource: &coordproto::key::Resource) {
     let bucket = store.open(&BucketSpec::of(&DUTIES, "crewlet", Duration::from_secs(45), 1)).await.unwrap();
     assert_eq!(bucket.purge(resource.key(), u64::MAX).await.unwrap(), 1);
 }
+
+/// The manual's example, with a command that prints the arguments of all processes.
+#[tokio::test]
+async fn example_without_a_node_keeps_the_password_out_of_the_process_list() {
+    let section = include_str!("../../../../docs/coordination/lock.md").split_once("## Lock without a node").unwrap().1;
+    let example = section.split("```\n").nth(1).unwrap();
+    let example = example.replace(r#"echo "one at a time""#, "sh -c 'cat /proc/[0-9]*/cmdline; true'");
+    let script = format!("trap 'kill $!; wait' EXIT\n{}", example.replace("crewlet ", r#""$0" "#));
+    let dir = tempfile::tempdir().unwrap();
+    let mut shell = Command::new("sh");
+    let output =
+        shell.args(["-c", &script, crate::CREWLET]).current_dir(&dir).kill_on_drop(true).output().await.unwrap();
+    let arguments = String::from_utf8_lossy(&output.stdout);
+    assert!(arguments.contains("lock\0report\0"), "{}", String::from_utf8_lossy(&output.stderr));
+    let url = std::fs::read_to_string(dir.path().join("url")).unwrap();
+    let password = url.split_once('@').unwrap().0.rsplit_once(':').unwrap().1;
+    assert!(!arguments.contains(password));
+}

@@ -43,7 +43,7 @@ const EXAMPLES: &str = "\
 Examples:
   loadgen fleet
   loadgen fleet --seats 600 --nodes 6 --heartbeat 5s --duration 30s --brokers 1
-  loadgen fleet --url nats://user:password@10.0.0.1:4222,nats://10.0.0.2:4222 --out report/";
+  loadgen fleet --url nats://10.0.0.1:4222,nats://10.0.0.2:4222 --out report/";
 
 /// Nodes renew the leases of their seats and list each other, while claimers compete for new seats.
 #[derive(Clone, Debug, Args, Serialize)]

@@ -60,7 +60,7 @@ Examples:
   loadgen soak
   loadgen soak --seats 300 --nodes 10 --heartbeat 5s --warmup 30s --duration 90s
   loadgen soak --real-nodes --duration 2h
-  loadgen soak --url nats://user:password@10.0.0.1:4222";
+  LOADGEN_URL=nats://user:password@10.0.0.1:4222 loadgen soak";
 
 /// Runs a constant fleet load for a long time; fails when memory, files, tasks, consumers, subscriptions, messages or lateness
 /// keep growing, or when stream replicas differ.

@@ -222,7 +222,7 @@ async fn curl_commands_of_the_manual_hold_a_lease_and_charge_once() {
     .concat();
     let block =
         |title: &str| page.split_once(&format!("## {title}\n\n```sh\n")).unwrap().1.split("```").next().unwrap();
-    let mut shell = tokio::process::Command::new("sh");
+    let mut shell = tokio::process::Command::new("bash");
     shell
         .args([
             "-ec",

@@ -12,7 +12,7 @@ use tokio::process::Command;
 /// A line of a shell, with `crewlet` on its path. Returns the exit code, the output and the messages.
 async fn typed(dir: &Path, api: &str, line: &str) -> (i32, String, String) {
     let programs = Path::new(env!("CARGO_BIN_EXE_crewlet")).parent().unwrap();
-    let mut shell = Command::new("sh");
+    let mut shell = Command::new("bash");
     shell.args(["-c", line]).current_dir(dir).env_clear().env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
     shell.env("HOME", dir).env("USER", "grace").env("CREWLET_API", api).env("CREWLET_API_TOKEN", TOKEN);
     let ended = shell.output().await.unwrap();

@@ -3,6 +3,7 @@
 
 import { authorization, explain, isDenied, refusalOf } from "./api.js";
 import { messageParser } from "./sse.js";
+import { capital } from "./words.js";
 
 /** @import { Refusal } from "./types.js" */
 
@@ -88,7 +89,7 @@ export class Stream {
         watchdog = setTimeout(abort, this.#timing.silenceMs);
         this.#listener.heard();
         for (const { type, data, id } of parse(piece.value)) {
-          if (type === "end") return "The node stops.";
+          if (type === "end") return `${capital(JSON.parse(data).why)}.`;
           this.#listener.message(type, JSON.parse(data));
           this.#cursor = id ?? this.#cursor;
         }

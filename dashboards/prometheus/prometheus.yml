@@ -9,6 +9,8 @@ rule_files:
 scrape_configs:
   # One job for each fleet. The alerts need "crewlet" in its name.
   - job_name: crewlet
+    # A token with the scope `metrics`. `crewlet init` writes one to fleet/operator.
+    authorization: { credentials_file: metrics-token }
     # For nodes with `api.tls`:
     # scheme: https
     # tls_config: { ca_file: ca.pem }

@@ -46,7 +46,7 @@ test("the parser gives the same messages wherever the text is cut", () => {
 test("the stream resumes at the last complete message, with the token in a header", WITHIN, async (t) => {
   const { url, requests } = await serve(t, [
     lastEvents("event: event\nid: 1\ndata: 1\n\nevent: view\ndata: 2\n\nevent: event\nid: 3\ndata: 3"),
-    events("event: cursor\nid: 4\ndata: {}\n\nevent: end\ndata: {}\n\n"),
+    events("event: cursor\nid: 4\ndata: {}\n\nevent: end\ndata: {\"why\": \"the node stops\"}\n\n"),
   ]);
   const { log, told } = follow(t, url);
   await once(told, "denied");

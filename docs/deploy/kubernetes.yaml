@@ -1,4 +1,4 @@
-# Three members and two client nodes. They need three secrets and your image; see docs/operating/deploy.md.
+# Three members and two client nodes. They need four secrets and your image; see docs/operating/deploy.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -26,7 +26,10 @@ data:
 
     [api]
     host = "0.0.0.0"
-    auth.tokens = [{ id = "operator", token_file = "api-token" }]
+    auth.tokens = [
+      { id = "operator", token_file = "api-token" },
+      { id = "prometheus", token_file = "metrics-token", scopes = ["metrics"] },
+    ]
     tls = { certificate = "${CREWLET_NODE_ID}.pem", key = "${CREWLET_NODE_ID}.key" }
 
     [backup]
@@ -178,6 +181,7 @@ spec:
               - configMap: { name: crewlet }
               - secret: { name: crewlet }
               - secret: { name: crewlet-tls }
+              - secret: { name: crewlet-metrics }
               - secret:
                   name: crewlet-join
                   items: [{ key: join-credentials, path: join-credentials }]
@@ -199,6 +203,8 @@ metadata:
 data:
   node.toml: |
     node.roles = ["seats", "workers"]
+    # The API serves only the probes, and its token never leaves the pod. The members are always reached with TLS.
+    node.trusted_network = true
 
     [stream.join]
     members = ["crewlet-0.crewlet-peers:4222", "crewlet-1.crewlet-peers:4222", "crewlet-2.crewlet-peers:4222"]

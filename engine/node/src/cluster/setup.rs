@@ -31,6 +31,9 @@ const OPERATOR: &str = "operator";
 const CREDENTIAL: &str = "join-credential";
 const CREDENTIALS: &str = "join-credentials";
 
+/// The file with the token that Prometheus sends.
+const METRICS_TOKEN: &str = "metrics-token";
+
 const CA_VALID_FOR: Duration = days(20 * 365);
 
 /// A certificate begins a tenth of its life early, up to this, because clocks differ.
@@ -91,12 +94,12 @@ impl Setup {
         plan.check().and_then(|()| plan.check_members()).map_err(Error::Invalid)?;
         [&self.dir, &self.operator].into_iter().try_for_each(|dir| empty_directory(dir))?;
         let key = KeyPair::generate()?;
-        let secret = || random::<32>().map(|bytes| hex(&bytes) + "\n").map_err(at(&self.operator));
         let ca = self.authority()?.self_signed(&key)?.pem();
-        for (name, text) in
-            [("ca.key", key.serialize_pem()), ("ca.pem", ca), ("cluster-secret", secret()?), ("token", secret()?)]
-        {
-            write_new(&self.operator.join(name), &text)?;
+        write_new(&self.operator.join("ca.key"), &key.serialize_pem())?;
+        write_new(&self.operator.join("ca.pem"), &ca)?;
+        for name in ["cluster-secret", "token", METRICS_TOKEN] {
+            let secret = random::<32>().map_err(at(&self.operator))?;
+            write_new(&self.operator.join(name), &format!("{}\n", hex(&secret)))?;
         }
         if client_port.is_some() {
             let credential = JoinCredential::generate(&self.operator.join("ca.pem")).map_err(at(&self.operator))?;
@@ -190,8 +193,11 @@ impl Setup {
         }
         if let Some(model) = model {
             files.extend(model.files_for(host, &plan.node_file(host))?);
-        } else if plan.client_port.is_some() && plan.is_member(&host.id) {
-            files.insert(CREDENTIALS.into(), read(&self.operator.join(CREDENTIAL))?);
+        } else {
+            files.insert(METRICS_TOKEN.into(), read(&self.operator.join(METRICS_TOKEN))?);
+            if plan.client_port.is_some() && plan.is_member(&host.id) {
+                files.insert(CREDENTIALS.into(), read(&self.operator.join(CREDENTIAL))?);
+            }
         }
         let own = [
             ("node.pem", self.issue(host, &key)?),

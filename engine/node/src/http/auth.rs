@@ -4,6 +4,7 @@
 //! its scope. Tests: in this file, `engine/node/tests/http/main.rs` and `engine/node/tests/node/access/scopes.rs`.
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, RawPathParams, Request, State};
@@ -18,7 +19,11 @@ use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use super::Api;
+use super::server::Peer;
 use crate::api::error::ApiError;
+
+/// The headers that a proxy adds to a request.
+const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];
 
 /// A kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -32,6 +37,8 @@ pub(crate) enum Scope {
     Coordinate,
     /// Takes backups, whose sealed records stay sealed.
     Backup,
+    /// Reads `/metrics` from another host.
+    Metrics,
     /// Everything. A configuration can start programs on every node, so a narrower scope would promise too much.
     Operate,
 }
@@ -43,6 +50,7 @@ impl Scope {
             Scope::Send => "send",
             Scope::Coordinate => "coordinate",
             Scope::Backup => "backup",
+            Scope::Metrics => "metrics",
             Scope::Operate => "operate",
         }
     }
@@ -84,11 +92,12 @@ impl Grant {
 struct Bearer {
     id: String,
     grant: Grant,
+    digest: [u8; 32],
 }
 
 /// The tokens of the API. Only their digests stay in memory.
 #[derive(Clone, Default)]
-pub struct Tokens(Vec<(Bearer, [u8; 32])>);
+pub struct Tokens(Vec<Bearer>);
 
 impl Tokens {
     /// Tokens with every scope, each with its id, which is the author of what it writes.
@@ -98,8 +107,11 @@ impl Tokens {
 
     /// As [`Tokens::new`], each with its scopes and seats.
     pub(crate) fn scoped<'a>(tokens: impl IntoIterator<Item = (&'a str, &'a str, Grant)>) -> Tokens {
-        let digested =
-            |(id, token, grant): (&str, &str, _)| (Bearer { id: id.to_owned(), grant }, Sha256::digest(token).into());
+        let digested = |(id, token, grant): (&str, &str, _)| Bearer {
+            id: id.to_owned(),
+            grant,
+            digest: Sha256::digest(token).into(),
+        };
         Tokens(tokens.into_iter().map(digested).collect())
     }
 
@@ -109,12 +121,41 @@ impl Tokens {
         let token = token.strip_prefix("\u{feff}".as_bytes()).unwrap_or(token);
         let digest: [u8; 32] = Sha256::digest(token).into();
         let mut found = None;
-        for (bearer, own) in &self.0 {
-            if bool::from(own.ct_eq(&digest)) {
+        for bearer in &self.0 {
+            if bool::from(bearer.digest.ct_eq(&digest)) {
                 found = Some(bearer);
             }
         }
         found
+    }
+}
+
+/// Who may use the API. A reload replaces it.
+pub(super) struct Admitted {
+    pub(super) tokens: Tokens,
+    /// Whether everyone may read what holds no configuration.
+    pub(super) anonymous_read: bool,
+}
+
+impl Admitted {
+    fn has(&self, bearer: &Bearer) -> bool {
+        self.tokens.0.iter().any(|own| own.digest == bearer.digest && own.grant == bearer.grant)
+    }
+}
+
+/// The sender of a read that has no end, with the rights that it had at the start.
+pub(super) struct Caller(Option<Bearer>);
+
+impl Caller {
+    /// Waits until a reload has removed or changed the token, or has ended the anonymous reads that the caller relies on.
+    pub(super) async fn until_revoked(&self, api: &Api) {
+        let may_read = |bearer: &Bearer| bearer.grant.scopes.has(Scope::Read) && bearer.grant.seats.is_none();
+        let is_revoked = |admitted: &Admitted| match &self.0 {
+            Some(bearer) => !admitted.has(bearer) || !(may_read(bearer) || admitted.anonymous_read),
+            None => !admitted.anonymous_read,
+        };
+        // The sender lives as long as the API.
+        drop(api.0.admitted.subscribe().wait_for(is_revoked).await);
     }
 }
 
@@ -139,6 +180,9 @@ pub(super) struct Viewer;
 
 /// A token that may read one message by its id: it has the scope `send` or `read`.
 pub(super) struct Follower;
+
+/// A reader of the metrics: a token with the scope `metrics` or `read`, a program on this host, or an anonymous reader.
+pub(super) struct Scraper;
 
 /// A token with the scope `read`, or everyone where the node allows it.
 pub(super) struct Reader {
@@ -174,16 +218,19 @@ impl Reader {
 
 /// Refuses a wrong token on every route.
 pub(super) async fn identify(State(api): State<Api>, mut request: Request, next: Next) -> Response {
-    if let Some(value) = request.headers().get(AUTHORIZATION) {
-        let token = value.as_bytes().split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
-        match token.and_then(|(_, token)| api.0.tokens.read().bearer(token).cloned()) {
-            Some(bearer) => {
-                request.extensions_mut().insert(bearer);
-            }
-            None => return refuse("invalid_token"),
-        }
+    let Some(value) = request.headers().get(AUTHORIZATION) else { return next.run(request).await };
+    let token = value.as_bytes().split_at_checked(7).filter(|(scheme, _)| scheme.eq_ignore_ascii_case(b"Bearer "));
+    let Some(bearer) = token.and_then(|(_, token)| api.0.admitted.borrow().tokens.bearer(token).cloned()) else {
+        return refuse("invalid_token");
+    };
+    // A read can wait for a reply that arrives after a revocation. A write must still report what it has done.
+    let reader = request.method().is_safe().then(|| bearer.clone());
+    request.extensions_mut().insert(bearer);
+    let response = next.run(request).await;
+    if reader.is_some_and(|reader| !api.0.admitted.borrow().has(&reader)) {
+        return refuse("invalid_token");
     }
-    next.run(request).await
+    response
 }
 
 /// The id of the token that [`identify`] accepted.
@@ -234,7 +281,7 @@ impl IntoResponse for Denied {
 ///
 /// A token with seats passes only where the path's `{handle}` is one of them. A route with that parameter must keep to that seat.
 async fn admit(parts: &mut Parts, needed: &'static [Scope]) -> Result<String, Denied> {
-    let Bearer { id, grant } = parts.extensions.get().cloned().ok_or(Denied::NoToken)?;
+    let Bearer { id, grant, .. } = parts.extensions.get().cloned().ok_or(Denied::NoToken)?;
     if !needed.iter().any(|scope| grant.scopes.has(*scope)) {
         return Err(Denied::NoScope { id, needed });
     }
@@ -300,13 +347,35 @@ impl FromRequestParts<Api> for Follower {
     }
 }
 
+impl FromRequestParts<Api> for Caller {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Caller, Infallible> {
+        Ok(Caller(parts.extensions.get().cloned()))
+    }
+}
+
+impl FromRequestParts<Api> for Scraper {
+    type Rejection = Denied;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Scraper, Denied> {
+        // A proxy on this host connects from loopback too, for a client that may be anywhere.
+        let is_forwarded = PROXY_HEADERS.iter().any(|name| parts.headers.contains_key(*name));
+        let is_local = parts.extensions.get::<Peer>().is_some_and(Peer::is_loopback) && !is_forwarded;
+        if is_local || api.allows_anonymous_read() {
+            return Ok(Scraper);
+        }
+        admit(parts, &[Scope::Metrics, Scope::Read]).await.map(|_| Scraper)
+    }
+}
+
 impl FromRequestParts<Api> for Reader {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Reader, Denied> {
         match admit(parts, &[Scope::Read]).await {
             Ok(_) => Ok(Reader { has_token: true }),
-            Err(_) if api.0.anonymous_read => Ok(Reader { has_token: false }),
+            Err(_) if api.allows_anonymous_read() => Ok(Reader { has_token: false }),
             Err(denied) => Err(denied),
         }
     }

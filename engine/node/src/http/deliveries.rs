@@ -8,7 +8,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::header::RETRY_AFTER;
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
 use coordproto::record::conversation::ConversationKey;
@@ -116,7 +116,7 @@ pub(super) async fn message(
     Plane(control): Plane,
     Path(handle): Path<String>,
     Query(InConversation { conversation }): Query<InConversation>,
-    (uri, headers): (Uri, HeaderMap),
+    headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
     if api.is_draining() {
@@ -124,10 +124,6 @@ pub(super) async fn message(
     }
     let applied = check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
     let (mut message, warnings) = super::messages::body::read(&headers, &body)?;
-    // Without a body, `?text=` is the message, and would be lost.
-    if message.text.is_empty() {
-        super::fields::check_query(&uri, &["text"], || serde_json::json!(message))?;
-    }
     if conversation.is_some_and(|key| *message.conversation.get_or_insert_with(|| key.clone()) != key) {
         return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
     }

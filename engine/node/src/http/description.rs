@@ -8,9 +8,10 @@ pub(super) mod headers;
 mod operations;
 mod schemas;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, OnceLock};
 
 use axum::body::Bytes;
+use axum::extract::State;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::{MethodRouter, get};
 use serde_json::{Value, json};
@@ -56,9 +57,16 @@ impl PartialSchema for Raw {
 }
 
 /// The route that serves the description. The first request completes it, so the node's start does not wait for that.
-pub(super) fn route(annotated: OpenApi, anonymous_read: bool) -> MethodRouter<Api> {
-    let text = Arc::new(LazyLock::new(move || Bytes::from(complete(&annotated, anonymous_read).to_string())));
-    get(async move || ([(CONTENT_TYPE, "application/json")], Bytes::clone(&text)))
+pub(super) fn route(annotated: OpenApi) -> MethodRouter<Api> {
+    // One text without anonymous reads, and one with them.
+    let described = Arc::new((annotated, [OnceLock::new(), OnceLock::new()]));
+    get(async move |State(api): State<Api>| {
+        let (annotated, texts) = &*described;
+        let anonymous_read = api.allows_anonymous_read();
+        let text = texts[usize::from(anonymous_read)]
+            .get_or_init(|| Bytes::from(complete(annotated, anonymous_read).to_string()));
+        ([(CONTENT_TYPE, "application/json")], text.clone())
+    })
 }
 
 fn complete(annotated: &OpenApi, anonymous_read: bool) -> Value {

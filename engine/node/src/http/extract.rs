@@ -22,7 +22,6 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 
-use super::fields;
 use crate::api::error::ApiError;
 
 /// The most warnings of a reply, and the longest one in encoded bytes. Proxies limit the size of headers.
@@ -51,7 +50,7 @@ pub(super) fn bad_body(why: impl Display) -> ApiError {
     ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail(format!("the body: {why}"))
 }
 
-/// A JSON body. It may have a BOM, or be UTF-16. A field of it that stands in the query instead is refused.
+/// A JSON body. It may have a BOM, or be UTF-16.
 pub(super) struct JsonBody<T>(pub(super) T);
 
 impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
@@ -62,11 +61,8 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
             let error = ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_media_type");
             return Err(error.detail("this route needs the header Content-Type: application/json").into_response());
         }
-        let uri = request.uri().clone();
         let body = Bytes::from_request(request, state).await.map_err(IntoResponse::into_response)?;
         let text = input::text(&body).map_err(|error| bad_body(error).into_response())?;
-        fields::check_query(&uri, fields::of::<T>(), || serde_json::from_str(&text).unwrap_or_default())
-            .map_err(IntoResponse::into_response)?;
         let Json(value) = Json::from_bytes(text.as_bytes()).map_err(|rejection| name_number(&rejection))?;
         Ok(JsonBody(value))
     }

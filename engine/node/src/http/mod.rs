@@ -18,7 +18,6 @@ pub(crate) mod doubt;
 mod error;
 pub(crate) mod events;
 pub(crate) mod extract;
-mod fields;
 pub(crate) mod fleet;
 pub(crate) mod integrations;
 pub(crate) mod lease_bars;
@@ -60,7 +59,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use engine::broker::ServerState;
 use jiff::Timestamp;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tower_http::catch_panic::CatchPanicLayer;
 use tower_http::limit::RequestBodyLimitLayer;
@@ -69,7 +68,7 @@ use utoipa::OpenApi;
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use self::auth::Tokens;
+use self::auth::{Admitted, Tokens};
 use self::metrics::Render;
 use self::services::Services;
 pub use crate::api::error::ApiError;
@@ -114,9 +113,8 @@ pub struct Api(Arc<Inner>);
 struct Inner {
     env: engine::env::Env,
     node: String,
-    tokens: RwLock<Tokens>,
+    admitted: watch::Sender<Admitted>,
     certificates: Certificates,
-    anonymous_read: bool,
     ingress: bool,
     started_at: Timestamp,
     /// `None` while the node has no store.
@@ -170,9 +168,8 @@ impl Api {
             confirmed: trust::Confirmed::default(),
             env,
             node,
-            tokens: tokens.into(),
+            admitted: watch::Sender::new(Admitted { tokens, anonymous_read }),
             certificates: Certificates::default(),
-            anonymous_read,
             ingress,
             started_at,
             services: watch::Sender::new(None),
@@ -235,9 +232,13 @@ impl Api {
         &self.0.certificates
     }
 
-    /// Admits only these tokens from now on.
-    pub(crate) fn set_tokens(&self, tokens: Tokens) {
-        *self.0.tokens.write() = tokens;
+    /// Admits only these callers from now on, and ends the streams of the others.
+    pub(crate) fn admit(&self, tokens: Tokens, anonymous_read: bool) {
+        self.0.admitted.send_replace(Admitted { tokens, anonymous_read });
+    }
+
+    fn allows_anonymous_read(&self) -> bool {
+        self.0.admitted.borrow().anonymous_read
     }
 
     /// What `/metrics` reads at each scrape.
@@ -396,7 +397,7 @@ impl Api {
         );
         router
             .layer(from_fn_with_state(parameters::Routes::of(&description), parameters::check))
-            .route("/openapi.json", description::route(description, self.0.anonymous_read))
+            .route("/openapi.json", description::route(description))
             .fallback(names::no_route)
             .layer(layers)
             .with_state(self.clone())

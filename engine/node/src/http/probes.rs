@@ -1,4 +1,4 @@
-//! The probes, and the metrics. They never need a token.
+//! The probes, which never need a token, and the metrics.
 //!
 //! Uses the posture's own answers, see [`coordproto::posture::gate::Probe`]. Tests: `engine/node/tests/http/main.rs`.
 
@@ -13,6 +13,7 @@ use coordproto::posture::gate::{Idle, Probe};
 use engine::broker::ServerState;
 
 use super::Api;
+use super::auth::Scraper;
 use crate::api::error::ApiError;
 use crate::api::node::{Health, Readiness};
 use crate::plane::on;
@@ -111,14 +112,15 @@ pub(super) async fn ready(State(api): State<Api>) -> (StatusCode, Json<Readiness
     }
 }
 
-/// The metrics in Prometheus's text format.
+/// The metrics in Prometheus's text format. A request from loopback needs no token, unless a proxy has forwarded it.
 #[utoipa::path(get, path = "/metrics", operation_id = "get_metrics", tag = "node",
+    security((), ("token" = ["metrics"]), ("token" = ["read"])),
     responses(
         (status = 200, content_type = "text/plain; version=0.0.4; charset=utf-8", body = String),
         (status = 404, body = ApiError),
     )
 )]
-pub(super) async fn metrics(State(api): State<Api>) -> Response {
+pub(super) async fn metrics(_scraper: Scraper, State(api): State<Api>) -> Response {
     match api.scrape() {
         Some(text) => ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response(),
         None => ApiError::new(StatusCode::NOT_FOUND, "no_metrics").into_response(),

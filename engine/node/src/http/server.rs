@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,16 +46,22 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 /// How long a client has for the last bytes of a reply that is cut off.
 const LAST_BYTES_WITHIN: Duration = Duration::from_millis(100);
 
-/// The connection of a request, for a reply without an end of its own. Each request carries it as an extension.
+/// The connection of a request. Each request carries it as an extension.
 #[derive(Clone)]
 pub(super) struct Peer {
     env: Env,
+    address: IpAddr,
     /// Its sender is dropped when the server stops.
     accepting: watch::Receiver<()>,
     cut: Arc<Notify>,
 }
 
 impl Peer {
+    /// Whether the connection comes from this host's loopback.
+    pub(super) fn is_loopback(&self) -> bool {
+        self.address.to_canonical().is_loopback()
+    }
+
     /// Waits until the server stops.
     pub(super) async fn server_stops(&self) {
         let _dropped = self.accepting.clone().changed().await;
@@ -100,11 +107,11 @@ pub async fn serve(
             let place = places.clone().acquire_owned().await.expect("the semaphore is never closed");
             (place, listener.accept().await)
         };
-        let (place, stream) = tokio::select! {
+        let (place, stream, address) = tokio::select! {
             () = &mut stop => break,
             Some(()) = connections.next() => continue,
             (place, accepted) = accept => match accepted {
-                Ok((stream, _)) => (place, stream),
+                Ok((stream, from)) => (place, stream, from.ip()),
                 Err(error) => {
                     tracing::warn!(%error, "http_accept_failed");
                     env.sleep(ACCEPT_AGAIN).await;
@@ -116,7 +123,7 @@ pub async fn serve(
         let _slower = stream.set_nodelay(true);
         let app = app.clone();
         let watcher = graceful.watcher();
-        let peer = Peer { env: env.clone(), accepting: accepting.subscribe(), cut: Arc::default() };
+        let peer = Peer { env: env.clone(), address, accepting: accepting.subscribe(), cut: Arc::default() };
         let served = match certificate.as_ref().map(Certificate::acceptor) {
             None => tasks::spawn(async move {
                 answer(stream, peer, app, watcher, headers_within).await;

@@ -15,9 +15,8 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::body::{Body, Bytes};
-use axum::extract::{FromRequestParts, Query, State};
+use axum::extract::{Query, State};
 use axum::http::header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, HeaderName};
-use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use coordproto::record::status::cut;
@@ -32,11 +31,10 @@ use utoipa::IntoParams;
 
 use self::message::Frame;
 use self::readings::Readings;
-use super::auth::{Denied, Reader, Viewer};
+use super::auth::{Caller, Denied, Reader, Viewer};
 use super::server::Peer;
 use super::{Api, ApiError};
 use crate::api::stream::{Message, Name, Refusal, Why};
-use crate::support::race::unless;
 
 /// The most streams at once. They take no place of another request.
 const STREAMS_MAX: usize = 64;
@@ -104,25 +102,7 @@ impl Selection {
     }
 }
 
-/// A URL without a token. It comes before the token's check, because a browser's `EventSource` invites this mistake.
-pub(super) struct CleanUrl;
-
-impl FromRequestParts<Api> for CleanUrl {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<CleanUrl, ApiError> {
-        let pairs = parts.uri.query().unwrap_or_default().split('&');
-        let mut names = pairs.filter_map(|pair| pair.split('=').next()).map(str::to_ascii_lowercase);
-        if names.any(|name| ["token", "auth", "bearer", "key"].iter().any(|word| name.contains(word))) {
-            return Err(ApiError::new(StatusCode::BAD_REQUEST, "token_in_url")
-                .detail("the node reads no token from a URL, because logs and browsers keep URLs")
-                .hint("send it in the header `Authorization: Bearer`"));
-        }
-        Ok(CleanUrl)
-    }
-}
-
-/// This node's new events and the chosen views, as server-sent events. The stream ends when the node stops.
+/// This node's new events and the chosen views, as server-sent events. The stream ends when the node stops, or revokes its token.
 #[utoipa::path(
     get,
     path = "/events/stream",
@@ -137,7 +117,7 @@ impl FromRequestParts<Api> for CleanUrl {
     )
 )]
 pub(super) async fn stream(
-    (_clean, reader, viewer): (CleanUrl, Reader, Result<Viewer, Denied>),
+    (reader, viewer, caller): (Reader, Result<Viewer, Denied>, Caller),
     State(api): State<Api>,
     Extension(Streams { places, anonymous_places, readings }): Extension<Streams>,
     peer: Option<Extension<Peer>>,
@@ -174,7 +154,7 @@ pub(super) async fn stream(
     }
 
     let (sender, receiver) = mpsc::channel(1);
-    let feeding = tasks::spawn(feed(api, stream::select_all(sources).boxed(), sender, peer.map(|peer| peer.0)));
+    let feeding = tasks::spawn(feed(api, caller, stream::select_all(sources).boxed(), sender, peer.map(|peer| peer.0)));
     // The body owns the task and the place, so both end with the connection.
     let frames =
         stream::unfold((receiver, feeding, place), |mut held| async move { Some((held.0.recv().await?, held)) });
@@ -190,8 +170,14 @@ pub(super) async fn stream(
     Ok((headers, body).into_response())
 }
 
-/// Sends frames until the node stops or the client stalls.
-async fn feed(api: Api, frames: BoxStream<'static, Frame>, sender: mpsc::Sender<Frame>, peer: Option<Peer>) {
+/// Sends frames until the node stops, a reload takes the caller's rights, or the client stalls.
+async fn feed(
+    api: Api,
+    caller: Caller,
+    frames: BoxStream<'static, Frame>,
+    sender: mpsc::Sender<Frame>,
+    peer: Option<Peer>,
+) {
     let disconnected = async {
         api.until_connected(true).await;
         api.until_connected(false).await;
@@ -203,17 +189,21 @@ async fn feed(api: Api, frames: BoxStream<'static, Frame>, sender: mpsc::Sender<
         }
     };
     let end = async {
-        unless(disconnected, server_stops).await;
+        tokio::select! {
+            () = disconnected => "the node stops",
+            () = server_stops => "the node stops",
+            () = caller.until_revoked(&api) => "the node has revoked or changed the rights of this reader",
+        }
     };
     pump(&api.0.env, frames, sender, end, || peer.iter().for_each(Peer::cut_off)).await;
 }
 
-/// Moves frames to the connection until `end`. It calls `cut_off` for a client that cannot take the last message.
+/// Moves frames to the connection until `end` gives its reason. It calls `cut_off` for a client that cannot take the last message.
 async fn pump(
     env: &Env,
     mut frames: BoxStream<'static, Frame>,
     sender: mpsc::Sender<Frame>,
-    end: impl Future<Output = ()>,
+    end: impl Future<Output = &'static str>,
     cut_off: impl FnOnce(),
 ) {
     let send = async {
@@ -226,8 +216,10 @@ async fn pump(
         }
     };
     let last = tokio::select! {
+        // No frame may follow a revocation.
+        biased;
+        why = end => Some(Message::End(Why { why: why.to_owned() }).frame(None)),
         () = send => None,
-        () = end => Some(Message::End(Why { why: "the node stops".to_owned() }).frame(None)),
     };
     // The connection stays for a moment, in which a client that reads gets the last message.
     cut_off();
@@ -263,7 +255,10 @@ mod tests {
             }
             frames
         };
-        let end = env.sleep(Duration::from_secs(122));
+        let end = async {
+            env.sleep(Duration::from_secs(122)).await;
+            "the node stops"
+        };
         let ((), mut frames) = tokio::join!(pump(&env, stream::pending().boxed(), sender, end, || ()), read);
         assert_eq!(frames.pop(), Some((122, "event: end\ndata: {\"why\":\"the node stops\"}\n\n".to_owned())));
         assert_eq!(frames, Vec::from_iter((0..=120).step_by(4).map(|at| (at, ":\n\n".to_owned()))));

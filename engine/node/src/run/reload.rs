@@ -199,7 +199,7 @@ impl Reloader {
             return Err("the file has another node.id or store.path, or no token any more".to_owned());
         }
         self.keyring.relist(&settings.keyring)?;
-        settings.api.into_iter().for_each(|api| self.api.set_tokens(api.tokens));
+        settings.api.into_iter().for_each(|api| self.api.admit(api.tokens, api.anonymous_read));
         if self.keyring.is_of_client_node() && self.keyring.opens().secret_ids != settings.keyring.opens().secret_ids {
             return Err(
                 "a client node needs a restart for a new join credential. It has reloaded its tokens".to_owned()

@@ -150,20 +150,25 @@ async fn since_reads_days_and_weeks() {
 async fn parameter_without_an_effect_is_named() {
     let node = configured().await;
     for (path, status, part) in [
-        ("/query/events?limt=5", 400, "unknown field `limt`"),
+        ("/query/events?limt=5", 400, "no parameter `limt`"),
         ("/query/events?limit=many", 400, "limit: write a whole number"),
         ("/query/changes?since=yesterday", 400, "since: "),
         ("/query/events?limit=1k", 200, "1000 counts as 400"),
         ("/query/events?type=turn_end", 200, "no event type `turn_end`. The types are config_revision_applied"),
         ("/query/events?source=n9", 200, "no event of a node `n9`"),
         ("/seats/ada/log?limit=0", 200, "0 counts as 1"),
-        ("/query/fleet?margn=true", 200, "`margn` has no effect. This route reads: margin"),
-        ("/budgets?%1B%22%0A=1", 200, "`%1B%22%0A` has no effect"),
+        ("/query/fleet?margn=true", 400, "no parameter `margn`. It reads: margin"),
+        ("/config?revision=1", 400, "no parameter `revision`"),
     ] {
         let told = told(node.request(Method::GET, path)).await;
         assert!(told.0 == status && (told.1.contains(part) || told.2.contains(part)), "{path}: {told:?}");
     }
-    for path in ["/query/events?type=turn_ended&limit=400", "/query/fleet?margin=false", "/seats/ada/log?limit=100"] {
+    for path in [
+        "/query/events?type=turn_ended&limit=400",
+        "/query/fleet?margin=false",
+        "/seats/ada/log?limit=100",
+        "/health?from=probe",
+    ] {
         assert_eq!(told(node.request(Method::GET, path)).await, (200, String::new(), String::new()), "{path}");
     }
     let (exit, _, messages) = run(&node, &["events", "--type", "turn_end"], "").await;
@@ -171,16 +176,14 @@ async fn parameter_without_an_effect_is_named() {
 }
 
 #[tokio::test]
-async fn safeguard_that_a_route_lacks_changes_nothing() {
+async fn parameter_that_a_route_lacks_changes_nothing() {
     let node = configured().await;
     node.put(&company("two")).await;
-    for query in ["dry_run=true", "confirm_within=60"] {
+    for query in ["dry_run=true", "confirm_within=60", "dryrun=true", "to=1"] {
         let (status, detail, _) = told(node.request(Method::POST, &format!("/config/undo?{query}"))).await;
         assert!(status == 400 && detail.contains("has no parameter"), "{status} {detail}");
     }
     assert_eq!(node.get("/config").await.1["name"], "two");
-    let (status, _, warnings) = told(node.request(Method::POST, "/config/undo?from=ci&dry_run=False&rehearse=0")).await;
-    assert!(status == 201 && warnings.contains("`from` has no effect"), "{status} {warnings}");
 }
 
 #[tokio::test]
@@ -229,7 +232,7 @@ async fn wait_above_a_hundred_years_is_accepted() {
     }
 }
 
-/// An umlaut, a backslash and a quote in a filter; a very long filter; a repeated parameter; many parameters.
+/// An umlaut, a backslash and a quote in a filter; a very long filter.
 #[tokio::test]
 async fn warning_is_a_short_quoted_string_that_keeps_its_text() {
     let node = configured().await;
@@ -241,8 +244,6 @@ async fn warning_is_a_short_quoted_string_that_keeps_its_text() {
     assert_eq!(messages, "crewlet: warning: this node has no event of a node `köln\\\"%41\\u{7}`\n");
     let long = warnings(&format!("/query/events?type={}", "%C3%A4".repeat(1000))).await;
     assert!(long.len() < 410 && long.matches("%C3").count() == long.matches("%A4").count(), "{long}");
-    assert_eq!(warnings("/budgets?a=1&a=2&a=3&a=4&b=5").await.matches("299 - ").count(), 2);
-    assert_eq!(warnings("/budgets?a&b&c&d&e&f").await.matches("299 - ").count(), 4);
 }
 
 /// A line end, a backslash and a right-to-left override in a changed field.

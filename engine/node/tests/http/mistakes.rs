@@ -22,7 +22,7 @@ async fn field_of_any_json_body_in_the_query_is_refused_by_name() {
                 let target = format!("{}?{field}=1", parts.join("/"));
                 let request = node.request(method.to_uppercase().parse().unwrap(), &target);
                 let (status, detail, _) = told(request.json(&json!({"text": "hi"}))).await;
-                assert!(status == 400 && detail.starts_with(&format!("`{field}` belongs")), "{target}: {detail}");
+                assert!(status == 400 && detail.contains(&format!("no parameter `{field}`")), "{target}: {detail}");
                 checked.push(target);
             }
         }
@@ -32,27 +32,16 @@ async fn field_of_any_json_body_in_the_query_is_refused_by_name() {
     }
 }
 
-/// A sender's own `?id=` may be the same in every request, so it must not make a message a repeat.
+/// With a misspelled key, the message would join the history that all senders share.
 #[tokio::test]
-async fn message_with_id_or_text_in_the_query_is_accepted_with_a_warning() {
+async fn message_with_an_unknown_parameter_is_refused_and_not_stored() {
     let node = configured().await;
-    for field in ["id", "text"] {
-        let request = node.request(Method::POST, &format!("/seats/ada/messages?{field}=7"));
-        let reply = request.body("hello").send().await.unwrap();
-        assert_eq!(reply.status(), 202);
-        assert!(reply.headers()["warning"].to_str().unwrap().contains(&format!("`{field}` has no effect")));
-        assert!(reply.json::<Value>().await.unwrap()["id"].as_str().unwrap().starts_with("msg-"));
+    for name in ["id", "text", "conversation_id"] {
+        let request = node.request(Method::POST, &format!("/seats/ada/messages?{name}=7"));
+        let (status, detail, _) = told(request.json(&json!({"id": "m1", "text": "hello"}))).await;
+        assert!(status == 400 && detail.contains(&format!("`{name}`. It reads: conversation")), "{status} {detail}");
     }
-    assert_eq!(told(node.request(Method::POST, "/seats/ada/messages?text=lost")).await.0, 400);
-}
-
-#[tokio::test]
-async fn query_that_is_unrelated_or_repeats_the_body_is_accepted() {
-    let node = configured().await;
-    for (query, status) in [("trace=7", 200), ("seat=ada&tokens=5", 200), ("seat=bob", 400), ("tokens=6", 400)] {
-        let request = node.request(Method::POST, &format!("/budgets/charge?{query}"));
-        assert_eq!(told(request.json(&json!({"tokens": 5, "seat": "ada"}))).await.0, status, "{query}");
-    }
+    assert_eq!(node.get("/seats/ada/messages/m1").await.0, 404);
 }
 
 /// `curl -d` and `fetch` choose the first two types, and show no header of the reply.

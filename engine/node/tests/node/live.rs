@@ -5,6 +5,7 @@ mod cluster;
 mod events;
 mod follow;
 mod page;
+mod revoked;
 mod views;
 
 use std::path::Path;

@@ -193,6 +193,11 @@ tls = {{ certificate = "node.pem", key = "node.key" }}
 [[api.auth.tokens]]
 id = "operator"
 token_file = "token"
+
+[[api.auth.tokens]]
+id = "prometheus"
+token_file = "metrics-token"
+scopes = ["metrics"]
 {backup}"#
         )
     }

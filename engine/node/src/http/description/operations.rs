@@ -14,7 +14,7 @@ pub(super) fn complete(description: &mut Value, anonymous_read: bool) {
     description["components"]["securitySchemes"]["token"] = json!({
         "type": "http",
         "scheme": "bearer",
-        "description": "A token of `api.auth.tokens`. Each operation lists the scopes that admit it: `read`, `send`, `coordinate` or `operate`.",
+        "description": "A token of `api.auth.tokens`. Each operation lists the scopes that admit it.",
     });
     for (path, methods) in description["paths"].as_object_mut().into_iter().flatten() {
         for (method, operation) in methods.as_object_mut().into_iter().flatten() {

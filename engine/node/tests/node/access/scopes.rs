@@ -22,13 +22,16 @@ enum Needs {
     Coordinate,
     CoordinateOrRead,
     Backup,
+    /// The scope `metrics` or `read`, unless the node allows anonymous reads. The test's requests name a proxy.
+    Metrics,
     Operate,
 }
 
 /// Every route of the API. Add a new route here, and to `docs/operating/security.md` unless it needs `operate`.
 const ROUTES: &[(Needs, &[&str])] = &[
     (Needs::Nothing, &["GET /dashboard"]),
-    (Needs::Nothing, &["GET /health", "GET /ready", "GET /metrics", "POST /webhooks/{integration}"]),
+    (Needs::Nothing, &["GET /health", "GET /ready", "POST /webhooks/{integration}"]),
+    (Needs::Metrics, &["GET /metrics"]),
     (
         Needs::ReadOrAnonymous,
         &[
@@ -108,7 +111,7 @@ const ROUTES: &[(Needs, &[&str])] = &[
 ];
 
 /// Each token is its own id, and names its scopes. `all` has no list.
-const TOKENS: [&str; 7] = ["backup", "read", "send", "read+send", "coordinate", "operate", "all"];
+const TOKENS: [&str; 8] = ["backup", "metrics", "read", "send", "read+send", "coordinate", "operate", "all"];
 
 pub(super) fn scoped(dir: &std::path::Path, anonymous_read: bool) -> Fleet {
     let token = |name: &str| match name {
@@ -125,6 +128,7 @@ pub(super) async fn ask(node: &Node, route: &str, token: Option<&str>) -> (u16, 
     let (method, path) = route.split_once(' ').unwrap();
     let url = format!("{}{}", node.url, path.replace(['{', '}'], ""));
     let request = node.http.request(Method::from_bytes(method.as_bytes()).unwrap(), url).timeout(kit::SOON);
+    let request = request.header("x-forwarded-for", "192.0.2.1");
     let response = token.into_iter().fold(request, |request, token| request.bearer_auth(token)).send().await.unwrap();
     // A stream has no end.
     if route == "GET /events/stream" && response.status().is_success() {
@@ -152,12 +156,13 @@ async fn every_route_admits_exactly_its_scopes() {
         for (needs, route) in ROUTES.iter().flat_map(|(needs, routes)| routes.iter().map(|route| (*needs, *route))) {
             let scopes: &[&str] = match needs {
                 Needs::Nothing => &[],
-                Needs::ReadOrAnonymous if anonymous_read => &[],
+                Needs::ReadOrAnonymous | Needs::Metrics if anonymous_read => &[],
                 Needs::ReadOrAnonymous | Needs::Read => &["read"],
                 Needs::Send => &["send"],
                 Needs::SendOrRead => &["send", "read"],
                 Needs::Coordinate => &["coordinate"],
                 Needs::CoordinateOrRead => &["coordinate", "read"],
+                Needs::Metrics => &["metrics", "read"],
                 Needs::Backup => &["backup"],
                 Needs::Operate => &["operate"],
             };

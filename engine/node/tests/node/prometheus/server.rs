@@ -48,6 +48,9 @@ impl Prometheus {
             fs::copy(nodes[0].home.join("ca.pem"), dir.join("ca.pem")).unwrap();
             config = config.replace("# scheme", "scheme").replace("# tls_config", "tls_config");
         }
+        // `crewlet init` writes a token for Prometheus. The node checks a token on loopback too.
+        let token = fs::read_to_string(nodes[0].home.join("metrics-token")).unwrap_or_else(|_| nodes[0].token.clone());
+        fs::write(dir.join("metrics-token"), token).unwrap();
         assert!(!config.contains("example.com"), "a target is not one of the nodes: {config}");
         fs::write(dir.join("prometheus.yml"), config).unwrap();
         fs::write(dir.join("alerts.yml"), rules).unwrap();

@@ -6,7 +6,7 @@ use crate::observe::metrics::{Kind, Label, Metric, fleet, node};
 const UPDATE: &str = "UPDATE=1 cargo test --workspace --lib metrics::tests::reference";
 
 const LEAD: &str = "\
-Every metric of `GET /metrics`, in Prometheus's text format. The route needs no token.
+Every metric of `GET /metrics`, in Prometheus's text format. From another host, the route needs [a token](../operating/monitoring.md#scrape-the-nodes).
 [Monitoring](../operating/monitoring.md) has the alerts and the boards that use them.
 
 - Every counter and histogram exists from the node's start, at 0, with all values of its labels.

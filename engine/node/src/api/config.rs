@@ -43,6 +43,26 @@ pub struct Row {
     pub summary: String,
     pub parent: Option<String>,
     pub created_at: Timestamp,
+    /// Whether it is the newest activation that this node has read.
+    #[serde(default)]
+    #[schema(required = true)]
+    pub active: bool,
+    /// Null if this node's event log has no apply and no undo of it. Only a node with the role `data` has that log.
+    pub fate: Option<Fate>,
+}
+
+/// How the newest activation of a revision ended.
+#[derive(Default, Serialize, Deserialize, ToSchema)]
+#[schema(as = RevisionFate)]
+pub struct Fate {
+    /// How many nodes applied it.
+    pub applied_on: u32,
+    /// How many nodes failed in their last attempt.
+    pub failed_on: u32,
+    /// The beginning of one node's error.
+    pub error: Option<String>,
+    /// The operator who undid it, or the node that did after a missing confirmation.
+    pub undone_by: Option<String>,
 }
 
 /// Whether a revision was on trial.
@@ -129,6 +149,15 @@ pub struct ActiveRollout {
     pub activated_at: Timestamp,
     /// The seconds until the fleet undoes the revision, unless an operator confirms it. Null without a trial.
     pub confirm_seconds_left: Option<u64>,
+    /// Null if an undo cannot work, as after the first revision or after an undo.
+    pub undo_target: Option<UndoTarget>,
+}
+
+/// The revision that an undo returns to.
+#[derive(Clone, Serialize, ToSchema)]
+pub struct UndoTarget {
+    pub revision_id: String,
+    pub summary: String,
 }
 
 /// Stands for the company document in an annotation. `http::description` writes its schema.

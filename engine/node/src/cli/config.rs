@@ -19,7 +19,7 @@ use super::exit::{EXIT_CODES, Exit};
 use super::offline::{Found, Stopped, UNCHANGED};
 use super::output::{Answer, Output, cell, print, print_data, print_text, table, tell, time};
 use super::values::{count, duration, whole_seconds};
-use crate::api::config::{Active, Confirmed, NOTHING_TO_CONFIRM, Progress, Revision, Rollout, Rows, Undone};
+use crate::api::config::{Active, Confirmed, Fate, NOTHING_TO_CONFIRM, Progress, Revision, Rollout, Row, Rows, Undone};
 use crate::control::document::TEXT_BYTES_MAX;
 
 /// How often `--wait` asks for the progress.
@@ -416,9 +416,28 @@ fn describe_activation(activated: &Active) -> String {
 fn describe_revisions(answer: &Rows) -> String {
     let lines = answer.revisions.iter().map(|row| {
         let [id, by, source, summary] = [&row.id, &row.created_by, &row.source, &row.summary].map(|text| cell(text));
-        [id, time(row.created_at), by, source, summary]
+        [id, time(row.created_at), by, source, describe_fate(row), summary]
     });
-    table(["REVISION", "WRITTEN AT", "BY", "THROUGH", "SUMMARY"], lines)
+    table(["REVISION", "WRITTEN AT", "BY", "THROUGH", "FATE", "SUMMARY"], lines)
+}
+
+/// Such as `active`, or `failed on 3 of 3 nodes, undone by ada`. A dash is unknown.
+fn describe_fate(row: &Row) -> String {
+    let mut parts = Vec::new();
+    if row.active {
+        parts.push("active".to_owned());
+    }
+    if let Some(Fate { applied_on, failed_on, undone_by, .. }) = &row.fate {
+        if *failed_on > 0 {
+            parts.push(format!("failed on {failed_on} of {} nodes", applied_on + failed_on));
+        } else if *applied_on > 0 && !row.active {
+            parts.push("applied".to_owned());
+        }
+        if let Some(by) = undone_by.as_ref().filter(|_| !row.active) {
+            parts.push(format!("undone by {}", cell(by)));
+        }
+    }
+    if parts.is_empty() { "-".to_owned() } else { parts.join(", ") }
 }
 
 fn describe_preview(preview: &Preview) -> String {

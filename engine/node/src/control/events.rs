@@ -13,16 +13,13 @@ use super::stage::Stage;
 use super::{Dependencies, SharedControl, reload, secrets, trial};
 use crate::api::payload::{Payload, RevisionApplied};
 use crate::cluster::custody::{CatchUp, EVENTS, Events};
-use crate::local::{OPERATOR_ACTION, TRIGGER_SKIPPED, TURN_ENDED};
-
-/// The event after each apply.
-const APPLIED: &str = "config_revision_applied";
+use crate::local::{OPERATOR_ACTION, REVISION_APPLIED, REVISION_UNDONE, TRIGGER_SKIPPED, TURN_ENDED};
 
 /// The types of the events that this build records.
 pub(crate) const EVENT_TYPES: [&str; 9] = [
-    APPLIED,
+    REVISION_APPLIED,
     trial::CONFIRMED,
-    trial::UNDONE,
+    REVISION_UNDONE,
     reload::RELOADED,
     secrets::REVEALED,
     secrets::UNSET,
@@ -65,7 +62,7 @@ impl SharedControl {
             false => format!("{revision} applied at epoch {epoch}"),
             true => format!("{revision} not applied at epoch {epoch}: {}", cut(&report.error, 200)),
         };
-        self.record_event(APPLIED, failed, summary, payload).await;
+        self.record_event(REVISION_APPLIED, failed, summary, payload).await;
     }
 
     /// Records an event here, and sends it to the other nodes.

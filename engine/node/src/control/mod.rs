@@ -24,6 +24,7 @@ mod confirm;
 pub mod document;
 mod events;
 mod explain;
+mod fate;
 mod fetch;
 mod history;
 pub(crate) mod lost_key;
@@ -61,6 +62,7 @@ pub use self::activate::{ActivateError, Activated, Author, AuthorKind, Change, E
 pub(crate) use self::apply::start_schedules;
 pub use self::boot::{BootError, Seed};
 pub(crate) use self::events::EVENT_TYPES;
+pub(crate) use self::fate::with_fates;
 pub use self::history::RedactedRevision;
 pub use self::offline::Offline;
 pub(crate) use self::reconcile::ACTIVATED;
@@ -163,6 +165,8 @@ struct SharedControl {
     changes: Changes,
     /// Held during a write of the node's status, so that an older status never overwrites a newer one.
     status_write: tokio::sync::Mutex<()>,
+    /// Where an undo of the last activation that a caller asked about returns to.
+    undo_target: Mutex<Option<trial::KnownUndoTarget>>,
 }
 
 /// How far this node has come with the current epoch.
@@ -202,6 +206,7 @@ pub fn new(deps: Dependencies, mut options: Options) -> (Reconciler, Control) {
         drain_requested_by: watch::Sender::new(None),
         changes,
         status_write: tokio::sync::Mutex::default(),
+        undo_target: Mutex::default(),
     });
     (Reconciler(shared.clone()), Control(shared))
 }

@@ -25,8 +25,9 @@ pub(crate) async fn active(control: &Control) -> Result<Option<ActiveRollout>, A
     let Some(target) = control.0.read_pointer().await? else { return Ok(None) };
     let rollout = Box::pin(control.rollout(&target.revision, target.epoch)).await?;
     let confirm_seconds_left = control.0.trial_time_left(&target).await?.map(|left| left.as_secs());
+    let undo_target = Box::pin(control.0.undo_target(&target)).await?;
     let Target { revision, epoch, activated_at, .. } = target;
-    Ok(Some(ActiveRollout { rollout, revision, epoch, activated_at, confirm_seconds_left }))
+    Ok(Some(ActiveRollout { rollout, revision, epoch, activated_at, confirm_seconds_left, undo_target }))
 }
 
 impl Control {

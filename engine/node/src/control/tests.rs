@@ -5,6 +5,7 @@ mod apply;
 mod boot;
 mod confirm;
 mod cut_off;
+mod fate;
 mod offline;
 mod placement;
 mod posture;

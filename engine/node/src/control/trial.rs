@@ -8,6 +8,7 @@
 
 use std::time::Duration;
 
+use coordproto::answer::Error;
 use coordproto::record::config::Proposal;
 use coordproto::record::kept::{Keep, KeptRecord, Trial};
 use coordproto::record::secret::Sealed;
@@ -16,17 +17,18 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::activate::{ActivateError, Activated, Author, AuthorKind, Expect};
+use super::apply::is_about_the_record;
 use super::document::Content;
 use super::{Control, SharedControl, fetch};
-use crate::api::config::Undone;
+use crate::api::config::{UndoTarget, Undone};
 use crate::api::payload::{Payload, RevisionKept, RevisionUndone};
+use crate::local::REVISION_UNDONE;
 use crate::plane::on;
 
 /// The purpose under which the keyring seals a document's digest.
 pub(super) const DIGEST_PURPOSE: &str = "config-digest";
 
-/// The events after an undo and after a confirmation.
-pub(super) const UNDONE: &str = "config_revision_undone";
+/// The event after a confirmation.
 pub(super) const CONFIRMED: &str = "config_revision_confirmed";
 
 /// For how long a deposed leader may still answer reads.
@@ -34,6 +36,12 @@ const STALE_LEADER_TIME: Duration = Duration::from_secs(30);
 
 /// The nodes spread an undo over this time, so that usually one of them writes.
 const UNDO_JITTER: Duration = Duration::from_secs(1);
+
+/// The revision before one activation.
+pub(super) struct KnownUndoTarget {
+    activation: Target,
+    earlier: UndoTarget,
+}
 
 impl Control {
     /// Returns to the revision before the active one, if that is the expected one. It also returns what it undid.
@@ -115,6 +123,26 @@ impl SharedControl {
         }))
     }
 
+    /// The revision that an undo of `current` returns to. `None` if the fleet keeps none that this node can open.
+    ///
+    /// A dashboard asks every two seconds, and the record has a whole document. So the node reads it once for each activation.
+    pub(super) async fn undo_target(&self, current: &Target) -> Result<Option<UndoTarget>, ActivateError> {
+        if let Some(known) = &*self.undo_target.lock()
+            && known.activation == *current
+        {
+            return Ok(Some(known.earlier.clone()));
+        }
+        let copy = match on!(&self.deps.plane, store => store.config().kept(Keep::Before(&current.revision)).await) {
+            Err(Error::Unknown(unknown)) if is_about_the_record(&unknown.cause) => None,
+            copy => copy?,
+        };
+        let Some(KeptRecord { was, body }) = copy else { return Ok(None) };
+        let Ok(content) = Content::open(&self.deps.keyring, &body) else { return Ok(None) };
+        let earlier = UndoTarget { revision_id: was.revision, summary: content.summary.clone() };
+        *self.undo_target.lock() = Some(KnownUndoTarget { activation: current.clone(), earlier: earlier.clone() });
+        Ok(Some(earlier))
+    }
+
     async fn undo_unconfirmed(&self, target: &Target) {
         // An operator may have confirmed it, or another node may have undone it.
         if !matches!(self.trial_time_left(target).await, Ok(Some(left)) if left.is_zero()) {
@@ -159,8 +187,13 @@ impl SharedControl {
         let revision_id = revision.clone();
         let by = author.name.clone();
         let payload = Payload::Undone(RevisionUndone { undone: undone.clone(), revision_id, epoch: *epoch, by });
-        self.record_event(UNDONE, false, format!("{undone} undone by {}: {revision} is active", author.name), payload)
-            .await;
+        self.record_event(
+            REVISION_UNDONE,
+            false,
+            format!("{undone} undone by {}: {revision} is active", author.name),
+            payload,
+        )
+        .await;
         let created_by = current.origin.author.clone();
         Ok((activated, Undone { revision_id: undone.clone(), created_by, summary: content.summary.clone() }))
     }

@@ -22,22 +22,14 @@ use super::auth::{Operator, Viewer};
 use super::description::Raw;
 use super::description::headers::{Precondition, Summary};
 use super::document::Body;
-use crate::api::config::{Active, ActiveRollout, Company, Confirmed, Revision, Rollout, Row, Rows};
+use crate::api::config::{Active, ActiveRollout, Company, Confirmed, Revision, Rollout, Rows};
 use crate::api::error::{ApiError, Problem};
 use crate::control::{
     self, Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal,
 };
-use crate::local::RevisionRow;
 
 /// The page of a history without a `limit`.
 const PAGE_DEFAULT: u32 = 50;
-
-impl From<RevisionRow> for Row {
-    fn from(row: RevisionRow) -> Row {
-        let RevisionRow { id, author, author_kind, source, summary, parent, created_at } = row;
-        Row { id, created_by: author, created_by_kind: author_kind, source, summary, parent, created_at }
-    }
-}
 
 /// How to treat a new document.
 #[derive(Deserialize, IntoParams)]
@@ -241,7 +233,7 @@ pub(super) async fn rollout(
     Ok(Json(control.rollout(&revision, epoch).await?))
 }
 
-/// The active revision: how far its activation has come, and whether it waits for a confirmation.
+/// The active revision: how far its activation has come, whether it waits for a confirmation, and where an undo returns to.
 #[utoipa::path(get, path = "/config/rollout/active", operation_id = "get_active_rollout", tag = "config",
     security(("token" = ["read"])),
     responses((status = 200, body = ActiveRollout), (status = 404, body = ApiError))
@@ -266,7 +258,7 @@ pub(super) struct Page {
     offset: u32,
 }
 
-/// This node's history, the newest revision first.
+/// This node's history, the newest revision first, each with its fate.
 #[utoipa::path(get, path = "/config/revisions", operation_id = "list_revisions", tag = "config",
     security(("token" = ["read"])),
     params(Page),
@@ -279,7 +271,7 @@ pub(super) async fn revisions(
 ) -> Result<Json<Rows>, ApiError> {
     // The retention bounds the list, so a large limit needs no cut.
     let (rows, total) = control.revisions(page.limit.unwrap_or(PAGE_DEFAULT), page.offset).await?;
-    Ok(Json(Rows { revisions: rows.into_iter().map(Row::from).collect(), total }))
+    Ok(Json(Rows { revisions: control::with_fates(&control, rows).await?, total }))
 }
 
 /// A revision of this node's history, without credentials.
@@ -294,7 +286,8 @@ pub(super) async fn revision(
     Path(id): Path<String>,
 ) -> Result<Json<Revision>, ApiError> {
     let (row, shown) = control.revision(&id).await?;
-    Ok(Json(Revision { row: row.into(), document: shown.document }))
+    let row = control::with_fates(&control, vec![row]).await?.remove(0);
+    Ok(Json(Revision { row, document: shown.document }))
 }
 
 /// What a difference is counted from.

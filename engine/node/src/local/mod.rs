@@ -5,6 +5,7 @@
 //!
 //! Uses `owner`. Tests: in `tests`.
 
+mod applies;
 mod cursor;
 mod custody;
 mod events;
@@ -36,6 +37,7 @@ pub use records::{
     Active, BootstrapSecret, Event, EventQuery, EventRow, Revision, RevisionRow, ScheduledRun, TURN_ENDED, TURNS_MAX,
 };
 
+pub(crate) use self::applies::{LoggedApply, LoggedUndo, REVISION_APPLIED, REVISION_UNDONE};
 pub(crate) use self::cursor::{Cursor, Gap, Page};
 pub(crate) use self::custody::{Batch, OUTBOX_MAX, newest};
 pub(crate) use self::fetched::{Completeness, SharedPage};

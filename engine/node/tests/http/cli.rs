@@ -70,6 +70,13 @@ async fn each_result_has_its_exit_code() {
     assert!(exit == 11 && messages.contains("n1: this company is bad"), "{exit} {messages}");
     let (exit, output, _) = run(&node, &["config", "apply", "-", "--force", "--wait"], "name: bad\n").await;
     assert!(exit == 11 && output.contains("n1: failed"), "{exit} {output}");
+    run(&node, &["config", "undo", "--wait"], "").await;
+    let (_, output, _) = run(&node, &["config", "revisions"], "").await;
+    let rows = Vec::from_iter(output.lines());
+    assert!(
+        rows[1].contains("  failed on 1 of 1 nodes, undone by ada  ") && rows[2].contains("  active  "),
+        "{output}"
+    );
     let (exit, _, messages) = run(&node, &["config", "apply", "-"], "name: [\n").await;
     assert!(exit == 2 && messages.contains("<stdin>:1:7: unclosed bracket"), "{exit} {messages}");
     let (exit, _, messages) = run(&node, &["config", "apply", "-"], "nmae: one\n").await;

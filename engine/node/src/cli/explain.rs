@@ -4,7 +4,7 @@
 
 use super::client::{Client, CommandResult, Connection, segment, usage};
 use super::exit::Exit;
-use super::output::{print, table, time};
+use super::output::{print, table, time, with_times};
 use crate::api::node::Explained;
 use crate::api::seats::SeatState;
 
@@ -62,7 +62,8 @@ fn placement(SeatState { placement: answer, work }: &SeatState) -> String {
                 text += &format!("Its holder starts no turn: {why}\n");
             }
             if let Some(wait) = &work.wait {
-                text += &format!("It waits since {} ({}): {}\n", time(wait.since), wait.reason.name(), wait.why);
+                let why = with_times(&wait.why);
+                text += &format!("It waits since {} ({}): {why}\n", time(wait.since), wait.reason.name());
             }
             for (id, wait) in &work.aside {
                 text += &format!("The wait of {id} ({}) holds only its conversation.\n", wait.reason.name());

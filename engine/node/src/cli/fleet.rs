@@ -12,8 +12,8 @@ use engine::env::Env;
 
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
-use super::output::{Output, or_dash, print, table, time};
-use crate::api::fleet::{Changes, FleetReport, Inventory, Margin, NodeView, ServerState};
+use super::output::{Output, or_dash, print, table, time, with_times};
+use crate::api::fleet::{Changes, FleetReport, FleetView, Inventory, Margin, NodeView, ServerState};
 use crate::api::seats::UnplaceableView;
 
 /// How many free seats are named, and how many that no node may hold for one reason.
@@ -94,6 +94,7 @@ fn describe(report: &FleetReport, stopped: &BTreeSet<String>) -> String {
             text += &format!("{}: the MCP server {} has failed since {since}: {error}\n", node.id, server.server);
         }
     }
+    text += &seats_of_silent_nodes(fleet, silent_seconds.as_ref());
     text += &waits(&fleet.nodes);
     for full in fleet.inbox_full.iter().flatten() {
         text += &format!("Senders get 429: {full}.\n");
@@ -117,6 +118,25 @@ fn describe(report: &FleetReport, stopped: &BTreeSet<String>) -> String {
     }
     text.extend(margin.iter().map(describe_margin));
     format!("{text}The current epoch is {}.\n", or_dash(fleet.target_epoch))
+}
+
+/// One line for each silent or gone node whose leases have not ended yet.
+fn seats_of_silent_nodes(fleet: &FleetView, silent_seconds: Option<&BTreeMap<String, u64>>) -> String {
+    let is_silent = |id: &str| silent_seconds.is_some_and(|silent| silent.contains_key(id));
+    let live = fleet.nodes.iter().filter(|node| node.owner.is_some() && !is_silent(&node.id));
+    let live: BTreeSet<&str> = live.map(|node| node.id.as_str()).collect();
+    let mut by_node: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for seat in fleet.seats.iter().filter(|seat| !live.contains(seat.node.as_str())) {
+        by_node.entry(&seat.node).or_default().push(&seat.name);
+    }
+    let mut text = String::new();
+    for (node, seats) in by_node {
+        let count = seats.len();
+        let seats = some(seats.into_iter(), count);
+        let who = if count == 1 { format!("The seat {seats} waits") } else { format!("{count} seats ({seats}) wait") };
+        text += &format!("{who} until the silent node {node} returns, or another node takes over.\n");
+    }
+    text
 }
 
 /// One line for each seat that no node may hold. Many seats with the same reason share a line.
@@ -146,7 +166,7 @@ fn describe_faults(faults: &BTreeMap<String, Vec<Fault>>) -> String {
         let since = or_dash(seen.iter().map(|(_, fault)| fault.since).min().map(time));
         let nodes = some(seen.iter().map(|(node, _)| *node), seen.len());
         let what = format!("{} {subject}", kind.name());
-        text += &format!("{nodes}: {} since {since}: {detail}\n", what.trim_end());
+        text += &format!("{nodes}: {} since {since}: {}\n", what.trim_end(), with_times(detail));
     }
     text
 }
@@ -175,7 +195,7 @@ fn waits(nodes: &[NodeView]) -> String {
         let seats = some(groups.iter().flat_map(|(_, group)| &group.seats).map(String::as_str), count);
         let nodes = some(groups.iter().map(|(node, _)| *node), groups.len());
         let who = if count == 1 { format!("The seat {seats} waits") } else { format!("{count} seats ({seats}) wait") };
-        text += &format!("{who} on {nodes} since {since} ({}): {why}\n", reason.name());
+        text += &format!("{who} on {nodes} since {since} ({}): {}\n", reason.name(), with_times(why));
     }
     text
 }
@@ -205,7 +225,23 @@ fn state(node: &NodeView, silent: Option<&u64>, has_stopped: bool) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn seats_of_a_silent_or_gone_node_are_counted_and_named() {
+        let held = |name: String, node: &str| json!({"name": name, "node": node, "token": 1});
+        let mut seats = Vec::from_iter((0..10).map(|number| held(format!("s{number}"), "n2")));
+        seats.extend([held("ada".to_owned(), "n1"), held("bob".to_owned(), "n3")]);
+        let report = json!({
+            "nodes": [{"id": "n1", "owner": "n1:1"}, {"id": "n2", "owner": "n2:1"}, {"id": "n3"}],
+            "seats": seats, "duties": [], "this_node": "n1", "faults": {}, "silent_seconds": {"n2": 25},
+        });
+        let text = describe(&serde_json::from_value(report).unwrap(), &BTreeSet::new());
+        assert!(text.contains("\n10 seats (s0, s1, s2, s3, s4 and others) wait until the silent node n2 "), "{text}");
+        assert!(text.contains("\nThe seat bob waits until the silent node n3 ") && !text.contains("ada"), "{text}");
+    }
 
     #[test]
     fn many_unplaceable_seats_with_one_reason_share_a_line() {

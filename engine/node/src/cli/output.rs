@@ -102,6 +102,15 @@ pub(crate) fn time(at: Timestamp) -> String {
     at.strftime("%Y-%m-%d %H:%M:%SZ").to_string()
 }
 
+/// A sentence of the node, with each time in it spelled as [`time`] does.
+pub(crate) fn with_times(sentence: &str) -> String {
+    let respell = |word: &str| {
+        let bare = word.trim_end_matches([',', '.', ':', ';']);
+        bare.parse().map_or_else(|_| word.to_owned(), |at| time(at) + &word[bare.len()..])
+    };
+    sentence.split(' ').map(respell).collect::<Vec<_>>().join(" ")
+}
+
 /// Aligns columns below their heads. A huge cell is cut.
 pub(crate) fn table<const N: usize>(heads: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
     let rows = std::iter::once(heads.map(str::to_owned)).chain(rows);
@@ -128,6 +137,12 @@ mod tests {
         let expected = "NODE  EPOCH  SEATS  WHY\nn1    -      0      a\\nb\n";
         assert_eq!(table(["NODE", "EPOCH", "SEATS", "WHY"], [cells]), expected);
         assert_eq!(time("2026-01-02T03:04:05.678Z".parse().unwrap()), "2026-01-02 03:04:05Z");
+    }
+
+    #[test]
+    fn times_in_a_sentence_get_the_spelling_of_the_tables() {
+        let sentence = "spent until 2026-02-01T00:00:00Z, or  2026-02-01 and 20260201";
+        assert_eq!(with_times(sentence), "spent until 2026-02-01 00:00:00Z, or  2026-02-01 and 20260201");
     }
 
     #[test]

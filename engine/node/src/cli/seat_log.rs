@@ -1,6 +1,6 @@
 //! `crewlet seats log`.
 //!
-//! Uses `client`. Tests: `engine/node/tests/node/run/answers.rs`.
+//! Uses `client`. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
 
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::history::{Exchange, PastCall};
@@ -8,7 +8,7 @@ use coordproto::record::outcome::CallResult;
 
 use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;
-use super::output::{Output, cell, or_dash, print_text, table, tell, time};
+use super::output::{Output, cell, or_dash, print_text, table, tell, time, with_times};
 use super::values::count;
 use crate::api::seats::SeatLog;
 
@@ -40,7 +40,7 @@ pub(super) fn exchanges(all: &[Exchange], calls: &[PastCall]) -> String {
     let marked = |mark: &str, text: &str| text.lines().map(|line| format!("{mark} {line}\n")).collect::<String>();
     let mut text = String::new();
     for (position, one) in all.iter().enumerate() {
-        text += &format!("{}\n{}", time(one.at), marked(">", &one.asked));
+        text += &format!("{}\n{}", time(one.at), marked(">", &asked(one)));
         for call in calls.iter().filter(|call| call.exchange == position) {
             text += &marked("  call:", &format!("{} {}", call.tool, call.arguments));
             text += &marked(if call.result == CallResult::Error { "  error:" } else { "  result:" }, &call.text);
@@ -48,6 +48,13 @@ pub(super) fn exchanges(all: &[Exchange], calls: &[PastCall]) -> String {
         text += &format!("{}\n", marked("<", &one.replied));
     }
     text
+}
+
+/// The history has the line `From SENDER, TIME:` above each delivery, in the company's zone. The sender's own text stays as it is.
+fn asked(exchange: &Exchange) -> String {
+    let is_sender_line = |line: &str| line.starts_with("From ") && line.ends_with(':');
+    let respell = |line: &str| if is_sender_line(line) { with_times(line) } else { line.to_owned() };
+    exchange.asked.lines().map(|line| respell(line) + "\n").collect()
 }
 
 fn with_key(text: &str, conversation: Option<&ConversationKey>) -> String {
@@ -71,7 +78,7 @@ fn describe(log: &SeatLog) -> String {
                 cell(&row.from),
                 time(row.at),
                 beginning,
-                cell(&row.waiting.why),
+                cell(&with_times(&row.waiting.why)),
             ]
         });
         text += &table(["ID", "FROM", "SENT AT", "TEXT", "WHY IT WAITS"], rows);
@@ -83,4 +90,26 @@ fn describe(log: &SeatLog) -> String {
         text += &format!("\nDead letters: {}\n{}", log.dead_letter_count, table(["ID", "GIVEN UP AT", "ERROR"], rows));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answered_message_has_one_spelling_of_time_in_one_zone() {
+        let exchange = Exchange {
+            at: "2027-01-05T00:00:02Z".parse().unwrap(),
+            asked: "From operator:ada, 2027-01-05T09:00:00+09:00[Asia/Tokyo]:\nDue 2027-01-06T00:00:00Z".to_owned(),
+            replied: "Noted".to_owned(),
+        };
+        let expected = [
+            "2027-01-05 00:00:02Z",
+            "> From operator:ada, 2027-01-05 00:00:00Z:",
+            "> Due 2027-01-06T00:00:00Z",
+            "< Noted",
+            "",
+        ];
+        assert_eq!(Vec::from_iter(exchanges(&[exchange], &[]).lines()), expected);
+    }
 }

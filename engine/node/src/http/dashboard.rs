@@ -75,7 +75,12 @@ pub(super) async fn file(Path(path): Path<String>, request: HeaderMap) -> Respon
     }
 }
 
-/// The address is relative, because a proxy may add a prefix.
+/// Leads a browser from the node's bare address to the page. The address is relative, because a proxy may add a prefix.
+pub(super) async fn root() -> Redirect {
+    Redirect::temporary("dashboard")
+}
+
+/// As [`root`], for the page's address with a final slash.
 pub(super) async fn without_slash() -> Redirect {
     Redirect::temporary("../dashboard")
 }

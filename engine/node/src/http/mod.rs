@@ -374,6 +374,7 @@ impl Api {
             .routes(routes!(stream::stream))
             .layer(axum::Extension(stream::Streams::new(self)))
             .routes(routes!(dashboard::page))
+            .route("/", get(dashboard::root))
             .route("/dashboard/", get(dashboard::without_slash))
             .route("/dashboard/{*path}", get(dashboard::file));
         let routes = OpenApiRouter::with_openapi(description::Description::openapi());

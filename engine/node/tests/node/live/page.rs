@@ -36,7 +36,9 @@ async fn page_and_its_files_need_no_token_and_carry_the_policy() {
             assert_eq!(get().header("if-none-match", &given).send().await.unwrap().status(), status, "{file} {given}");
         }
     }
-    for (path, target) in [("/dashboard/", "../dashboard"), ("/dashboard/fleet/index.html", "../../dashboard")] {
+    for (path, target) in
+        [("/", "dashboard"), ("/dashboard/", "../dashboard"), ("/dashboard/fleet/index.html", "../../dashboard")]
+    {
         let response = get(path).send().await.unwrap();
         assert!(response.status() == 307 && response.headers()["location"] == target, "{path}");
     }

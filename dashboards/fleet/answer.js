@@ -2,10 +2,10 @@
 
 import { byId, h, patch } from "./dom.js";
 import { fleetName } from "./inventory.js";
-import { liveNodes } from "./node-state.js";
+import { liveNodes, silentSeats } from "./node-state.js";
 import { command } from "./parts.js";
 import { href } from "./route.js";
-import { count, plural, quote, span, timeOfDay } from "./words.js";
+import { count, plural, quote, span, timeOfDay, withMoments } from "./words.js";
 
 /** @import { Answer } from "./attention.js" */
 /** @import { Fleet, Item, State } from "./types.js" */
@@ -43,9 +43,11 @@ export function drawTitle({ level, line, items }, { readings: { fleet } }, at) {
 
 /** @param {Fleet} fleet */
 function summary(fleet) {
-  const { seats, free, unplaceable } = fleet, live = liveNodes(fleet);
-  const held = free && unplaceable ? `${count(seats.length)} of ${plural(seats.length + free.length + unplaceable.length, "seat")}` : plural(seats.length, "seat");
-  return `${plural(live.length, "live node")}, ${held} held.`;
+  const { seats, free, unplaceable } = fleet, live = liveNodes(fleet), silent = silentSeats(fleet);
+  const served = seats.length - silent.length, holders = new Set(silent.map(({ node }) => node)).size;
+  const held = free && unplaceable ? `${count(served)} of ${plural(seats.length + free.length + unplaceable.length, "seat")}` : plural(served, "seat");
+  const others = silent.length > 0 ? `, ${count(silent.length)} on ${holders === 1 ? "a silent node" : "silent nodes"}` : "";
+  return `${plural(live.length, "live node")}, ${held} held${others}.`;
 }
 
 /**
@@ -59,7 +61,7 @@ function drawItem({ key, level, title, details, advice, commands, route, since }
   return h("li", { key, class: `is-${level}`, "data-cause": key },
     h("div", { class: "what" },
       h("p", { class: "head" }, h("b", null, h("span", { class: "unseen" }, `${LEVELS[level]}: `), title), " ", aside),
-      details.map((detail) => h("p", null, detail))),
+      details.map((detail) => h("p", null, withMoments(detail)))),
     h("div", { class: "help" }, h("p", null, advice), h("p", { class: "commands" }, commands.map(command))));
 }
 

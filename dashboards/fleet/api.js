@@ -1,7 +1,7 @@
 /* Requests to the node's API, and its errors as sentences. Paths are relative, so a proxy may add a prefix.
    Tests: tests/stream.test.js. */
 
-import { capital } from "./words.js";
+import { capital, withMoments } from "./words.js";
 
 /** @import { CallOptions, Refusal, Reply } from "./types.js" */
 
@@ -64,7 +64,7 @@ export const isDenied = (refusal) => refusal?.status === 401 || refusal?.status 
  * @param {string} [scope] The scope that the request needs.
  */
 export function explain({ status, error, detail, hint }, scope = "read") {
-  const sentence = (/** @type {string} */ text) => capital(text).replace(/[^.!?]$/, "$&.");
+  const sentence = (/** @type {string} */ text) => capital(withMoments(text)).replace(/[^.!?]$/, "$&.");
   switch (error) {
     case "no_reply": return scope === "read" ? "The node did not reply." : "The node did not reply, so the outcome is unknown. Look before you try again.";
     case "not_the_api": return `The reply has status ${status}, and does not come from a node. Check the proxy in front of it.`;

@@ -3,7 +3,7 @@
 
 import { earliest, quoted, routeTo } from "./attention-item.js";
 import { FAULTS, OTHER_FAULT } from "./faults.js";
-import { entry, seenFaults, standings } from "./node-state.js";
+import { entry, seenFaults, silentSeats, standings } from "./node-state.js";
 import { byName, count, crewlet, groups, some, span, subject } from "./words.js";
 
 /** @import { SeenFault, Standing } from "./node-state.js" */
@@ -33,6 +33,7 @@ export function brokerItems(health, fleet, changes) {
   const items = [...byCause].sort(([a], [b]) => rank(a) - rank(b)).map(([kind, all]) => faultItem(kind, all));
   const silent = items.find(({ key }) => key === "node_silent");
   if (silent) describeAbsence(silent, byCause.get("node_silent") ?? [], absent);
+  if (silent && fleet) describeSeats(silent, fleet);
   return fleet ? withMargin(items, byCause, fleet.margin) : items;
 }
 
@@ -102,6 +103,16 @@ function describeAbsence(item, faults, absent) {
   const isTimed = silences.length === names.length;
   item.details.unshift(`No word from ${some(names)}${isTimed ? ` for ${span(Math.min(...silences))}` : ""}.`);
   if (isTimed) delete item.since;
+}
+
+/**
+ * @param {Item} item That of the silent nodes.
+ * @param {Fleet} fleet
+ */
+function describeSeats(item, fleet) {
+  const names = silentSeats(fleet).map(({ name }) => name).sort(byName);
+  const listed = names.length > 1 ? `: ${some(names)}` : "";
+  if (names.length > 0) item.details.push(`${subject("seat", names, "waits", "wait")} for a takeover${listed}.`);
 }
 
 /**

@@ -3,6 +3,7 @@
 
 import { quoted, routeTo } from "./attention-item.js";
 import { BEHIND, applyState, liveNodes } from "./node-state.js";
+import { UNDO } from "./waits.js";
 import { count, crewlet, plural, some, span, subject } from "./words.js";
 
 /** @import { Fleet, FleetNode, Item, Reading, Rollout } from "./types.js" */
@@ -32,7 +33,7 @@ export function applyItems(fleet, rollout, now) {
     && now - Math.max(Date.parse(rollout.activated_at), started_at === null ? 0 : Date.parse(started_at)) > APPLIED_WITHIN_MS);
   const late = live.filter((node) => applyState(node, target) === "pending" && isLate(node)).map(({ id }) => id);
   return [
-    ...failed.length > 0 ? [failedItem(failed, live, target)] : [],
+    ...failed.length > 0 ? [failedItem(failed, live, target, rollout?.undo_target !== null)] : [],
     ...late.length > 0 ? [lateItem(late)] : [],
   ];
 }
@@ -41,19 +42,20 @@ export function applyItems(fleet, rollout, now) {
  * @param {FleetNode[]} failed
  * @param {FleetNode[]} live
  * @param {number | null} target
+ * @param {boolean} mayUndo
  * @returns {Item}
  */
-function failedItem(failed, live, target) {
+function failedItem(failed, live, target, mayUndo) {
   const names = failed.map(({ id }) => id), worksElsewhere = live.some((node) => applyState(node, target) === "applied");
   const where = failed.length === 1 ? `node ${names[0]}` : failed.length === live.length ? "every node" : `${count(failed.length)} of ${plural(live.length, "node")}`;
-  const undo = crewlet("config", "undo", "--wait");
+  const orUndo = mayUndo ? ", or undo the change" : "";
   return {
     key: "apply_failed", level: "bad", title: `The rollout failed on ${where}`, route: ROLLOUT,
     details: quoted(failed.map(({ id, config_error }) => [id, config_error ?? "the node gave no reason"])),
-    advice: worksElsewhere ? "Other nodes applied it. Repair the nodes that failed and reload, or undo the change."
-      : "A failed apply changes nothing on a node. Undo the change, or correct the document and apply it.",
-    commands: worksElsewhere ? [crewlet("explain", names[0] ?? "NODE"), crewlet("config", "reload", "--wait"), undo]
-      : [undo, crewlet("config", "apply", "FILE", "--wait")],
+    advice: worksElsewhere ? `Other nodes applied it. Repair the nodes that failed and reload${orUndo}.`
+      : `A failed apply changes nothing on a node. Correct the document and apply it${orUndo}.`,
+    commands: worksElsewhere ? [crewlet("explain", names[0] ?? "NODE"), crewlet("config", "reload", "--wait"), UNDO]
+      : [UNDO, crewlet("config", "apply", "FILE", "--wait")],
   };
 }
 
@@ -85,6 +87,6 @@ export function confirmItems(reading) {
   return left === null ? [] : [{
     key: "unconfirmed", level: "warn", title: "A change waits for its confirmation", route: ROLLOUT,
     details: [`The fleet undoes ${reading.value?.revision} ${left > 0 ? `in ${span(left)}` : "now"}.`],
-    advice: "Confirm it if it works, or undo it.", commands: [crewlet("config", "confirm"), crewlet("config", "undo", "--wait")],
+    advice: "Confirm it if it works, or undo it.", commands: [crewlet("config", "confirm"), UNDO],
   }];
 }

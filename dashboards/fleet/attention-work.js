@@ -3,11 +3,11 @@
 
 import { earliest, quoted, routeTo } from "./attention-item.js";
 import { entry, liveNodes } from "./node-state.js";
-import { fill, ranked } from "./spending.js";
+import { fill, lastSpent, ranked } from "./spending.js";
 import { OTHER_WAIT, RAISE_CEILING, WAITS, waitHelp } from "./waits.js";
 import { count, crewlet, deliveryCommand, groups, percent, plural, some, span, subject } from "./words.js";
 
-/** @import { Budget, Fleet, Full, Item, Readings } from "./types.js" */
+/** @import { Budget, BudgetWindow, Fleet, Full, Item, Readings } from "./types.js" */
 
 /** In a good rollout, seats wait for a new MCP server for this long at most. */
 const SERVER_STARTS_WITHIN_MS = 30_000;
@@ -143,15 +143,22 @@ export function deadLetterItems({ dead_letters: letters, next }) {
  * @returns {Item[]}
  */
 export function budgetItems(budgets, now) {
-  const tight = ranked(budgets).flatMap(({ budget: { seat }, fullest }) => fullest && fill(fullest) !== "fine" ? [{ seat, window: fullest }] : []);
+  const tight = ranked(budgets).flatMap(({ budget, fullest }) =>
+    fullest && fill(fullest) !== "fine" ? [{ seat: budget.seat, window: lastSpent(budget) ?? fullest }] : []);
+  const ofCompany = lastSpent(budgets.find(({ seat }) => seat === null));
+  /** @param {BudgetWindow} own */
+  const ending = (own) => {
+    const last = ofCompany && fill(own) === "spent" && Date.parse(ofCompany.ends_at) > Date.parse(own.ends_at) ? ofCompany : own;
+    return `The ${last === own ? "" : "company's spent "}${last.period} ends in ${span(Date.parse(last.ends_at) - now)}.`;
+  };
   return [...groups(tight, ({ seat, window }) => `${seat === null ? "company" : "seats"}_${fill(window)}`)].map(([key, all]) => {
     const isSpent = key.endsWith("spent"), state = isSpent ? "spent" : "nearly spent", names = all.map(({ seat }) => seat ?? "the company");
     const whose = key.startsWith("company") ? "The company's budget is" : all.length === 1 ? `The budget of seat ${names[0]} is` : `The budgets of ${count(all.length)} seats are`;
-    const lines = all.slice(0, 3).map(({ window: { period, spent, ceiling, ends_at } }, i) =>
-      `${names[i]}: ${count(spent)} of ${count(ceiling)} tokens (${percent(spent / (ceiling ?? NaN))}). The ${period} ends in ${span(Date.parse(ends_at) - now)}.`);
+    const lines = all.slice(0, 3).map(({ window }, i) =>
+      `${names[i]}: ${count(window.spent)} of ${count(window.ceiling)} tokens (${percent(window.spent / (window.ceiling ?? NaN))}). ${ending(window)}`);
     return {
       key: `budget_${key}`, level: key === "company_spent" ? "bad" : "warn", title: `${whose} ${state}`, details: lines, route: routeTo("budgets", []),
-      advice: `${isSpent ? "Deliveries wait until the next window." : "At the ceiling, deliveries wait."} ${RAISE_CEILING}`,
+      advice: `${isSpent ? "Deliveries wait until then." : "At the ceiling, deliveries wait."} ${RAISE_CEILING}`,
       commands: waitHelp("budget"),
     };
   });

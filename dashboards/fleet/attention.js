@@ -7,6 +7,7 @@ import { STORE_CAUSES, brokerItems } from "./attention-brokers.js";
 import { APPLIED_WITHIN_MS, NO_COMPANY, applyItems, confirmItems } from "./attention-config.js";
 import { budgetItems, deadLetterItems, freeSeats, inboxItems, seatItems, serverItems, waitItems } from "./attention-work.js";
 import { applyState, entry, liveNodes } from "./node-state.js";
+import { workable } from "./waits.js";
 import { capital, count, crewlet, plural, some, span, subject } from "./words.js";
 
 /** @import { Fleet, Health, Item, Reading, State } from "./types.js" */
@@ -66,7 +67,7 @@ export function attention(state) {
     ...letters ? deadLetterItems(letters) : [],
     ...hasNoCompany ? [NO_COMPANY] : [],
     ...fleet ? unreportedItems(fleet, needsCompany) : [],
-  ]);
+  ]).map((item) => ({ ...item, commands: workable(item.commands, fresh(readings.rollout)) }));
   const notes = fleet ? notesOf(fleet, areSettling, items) : [];
   const isComplete = NEEDED.every(([name]) => readings[name].current) && fleet?.target_epoch !== null && Boolean(fleet?.free && fleet.unplaceable) && !isFirst;
   // The node reads the margin only for an open page, so a new connection can lack it for a moment.

@@ -4,7 +4,8 @@
 import { timeChart } from "./chart.js";
 import { firstAndInUse, h, patch } from "./dom.js";
 import { badge, facts, link, meter, table, unknown } from "./parts.js";
-import { fill, lastsFor, ranked, rate, share } from "./spending.js";
+import { fill, lastSpent, lastsFor, ranked, rate, share } from "./spending.js";
+import { seatSearch } from "./titles.js";
 import { capital, count, percent, plural, span } from "./words.js";
 
 /** @import { Child } from "./dom.js" */
@@ -46,9 +47,9 @@ export function mount(place) {
   /** @param {State} state */
   function update(state) {
     last = state;
-    const { now, memory: { spend }, readings: { budgets: { value: budgets, current } } } = state;
+    const { now, titles, memory: { spend }, readings: { budgets: { value: budgets, current } } } = state;
     if (!budgets) return;
-    const windows = budgets.find(({ seat }) => seat === null)?.windows ?? [], perMinute = current ? rate(spend) : null;
+    const ofCompany = budgets.find(({ seat }) => seat === null), windows = ofCompany?.windows ?? [], perMinute = current ? rate(spend) : null;
     patch(company, facts([
       ...windows.map((window) => companyFact(window, perMinute, now)),
       ["Tokens a minute", perMinute === null ? unknown() : count(perMinute), perMinute === null ? "needs 30 s of readings" : "mean of up to 10 min"],
@@ -56,11 +57,11 @@ export function mount(place) {
     const [from = now, to = now] = [spend[0]?.at, spend.at(-1)?.at];
     chart.show([from, Math.max(to, from + CHART_SPAN_MS)], spend.map(({ at }) => at), [spend.map(({ spent }) => spent)]);
 
-    const wanted = search.value.trim().toLowerCase();
-    const seats = ranked(budgets).filter(({ budget: { seat } }) => seat?.toLowerCase().includes(wanted));
+    const wanted = search.value.trim(), matches = seatSearch(wanted);
+    const seats = ranked(budgets).filter(({ budget: { seat } }) => seat !== null && matches(seat, titles?.get(seat)));
     const rows = firstAndInUse(seats, shown, ({ budget }) => budget.seat ?? "");
     patch(list, seats.length === 0 ? h("p", { class: "note" }, wanted ? "No seat with a ceiling or a spend matches." : "No seat has a ceiling, or has spent tokens.") : [
-      table("The budgets of the seats", ["Seat", ...windows.map(({ period }) => capital(period))], rows.map(({ budget }) => seatRow(budget))),
+      table("The budgets of the seats", ["Seat", ...windows.map(({ period }) => capital(period))], rows.map(({ budget }) => seatRow(budget, ofCompany, now))),
       h("p", { class: "bar tools about" }, `${count(rows.length)} of ${plural(seats.length, "seat")} with a ceiling or a spend.`,
         seats.length > ROWS && h("button", { type: "button", onclick: () => show(shown < seats.length ? shown + ROWS : ROWS) }, shown < seats.length ? "Show more" : "Show fewer")),
     ]);
@@ -93,8 +94,19 @@ function companyFact(window, perMinute, now) {
   ];
 }
 
-/** @param {Budget} budget */
-const seatRow = ({ seat, windows }) => ({
-  key: seat ?? "", attributes: { "data-seat": seat },
-  cells: [link("seats", seat ?? ""), ...windows.map((window) => h("div", { class: "spend" }, h("span", null, count(window.spent), window.ceiling === null && ","), " ", gauge(window)))],
-});
+/**
+ * @param {Budget} budget
+ * @param {Budget | undefined} ofCompany
+ * @param {number} now
+ */
+function seatRow(budget, ofCompany, now) {
+  const { seat, windows } = budget;
+  const ends = [lastSpent(budget), lastSpent(ofCompany)].flatMap((window) => window ? [Date.parse(window.ends_at)] : []);
+  return {
+    key: seat ?? "", attributes: { "data-seat": seat },
+    cells: [
+      [link("seats", seat ?? ""), ends.length > 0 && [" ", h("span", { class: "soft" }, `waits ${span(Math.max(...ends) - now)}`)]],
+      ...windows.map((window) => h("div", { class: "spend" }, h("span", null, count(window.spent), window.ceiling === null && ","), " ", gauge(window))),
+    ],
+  };
+}

@@ -4,7 +4,7 @@ import { timeChart } from "./chart.js";
 import { firstAndInUse, h, patch } from "./dom.js";
 import { badge, link } from "./parts.js";
 import { LANES, counted, describe, together } from "./timeline.js";
-import { byName, count, moment, plural, some } from "./words.js";
+import { byName, count, moment, plural, some, withMoments } from "./words.js";
 
 /** @import { Change, Memory, State, View } from "./types.js" */
 /** @typedef {Change & ReturnType<typeof describe> & { key: string, time: number, words: string }} Entry */
@@ -31,8 +31,8 @@ export function mount(place) {
   let shown = ROWS;
   /** @type {State | null} */
   let last = null;
-  /** @type {{ of: Change[] | null, entries: Entry[] }} */
-  let described = { of: null, entries: [] };
+  /** @type {{ of: Change[] | null, titles: State["titles"], entries: Entry[] }} */
+  let described = { of: null, titles: null, entries: [] };
   const show = (/** @type {number} */ rows) => {
     shown = rows;
     if (last) update(last);
@@ -50,7 +50,8 @@ export function mount(place) {
     last = state;
     const changes = state.readings.changes.value?.changes ?? null;
     patch(events, eventList(state.memory.events));
-    if (changes !== described.of) described = { of: changes, entries: entries(changes ?? []) };
+    const { titles } = state;
+    if (changes !== described.of || titles !== described.titles) described = { of: changes, titles, entries: entries(changes ?? [], titles) };
     const length = Number(period.value) * 60_000, wanted = search.value.trim().toLowerCase();
     const found = described.entries.filter(({ time, words }) => time >= state.now - length && words.includes(wanted));
     const [steps, lines] = [counted(found, length, state.now), together(found)];
@@ -69,11 +70,13 @@ export function mount(place) {
 /**
  * The newest first.
  * @param {Change[]} changes
+ * @param {State["titles"]} titles
  * @returns {Entry[]}
  */
-const entries = (changes) => changes.toReversed().map((change) => {
+const entries = (changes, titles) => changes.toReversed().map((change) => {
   const { at, node, kind, names, why = "" } = change, description = describe(change);
-  return { ...change, ...description, key: `${at} ${node} ${kind}`, time: Date.parse(at), words: [node, description.text, why, ...names].join(" ").toLowerCase() };
+  const words = [node, description.text, why, ...names, ...names.flatMap((name) => titles?.get(name) ?? [])].join(" ").toLowerCase();
+  return { ...change, ...description, key: `${at} ${node} ${kind}`, time: Date.parse(at), words };
 });
 
 /**
@@ -85,7 +88,7 @@ function changeLine(run) {
   return h("li", { key, class: `lane-${lane.toLowerCase()}` },
     h("time", { datetime: at }, moment(at)),
     h("span", null, nodes.length > 1 ? some(nodes) : link("nodes", node), " ", h("span", { class: tone === "bad" ? "bad" : null }, text),
-      run.length > nodes.length && ` (${count(run.length)} times)`, why && h("span", { class: "soft" }, `: ${why}`)));
+      run.length > nodes.length && ` (${count(run.length)} times)`, why && h("span", { class: "soft" }, `: ${withMoments(why)}`)));
 }
 
 /** @param {Memory["events"]} events */
@@ -94,4 +97,4 @@ const eventList = (events) => h("details", { id: "events" },
   h("p", { class: "note" }, "The newest events in this node's log, without the turns that ended well."),
   h("ol", { class: "timeline" }, events.map((event) => h("li", { key: event.id }, "gap" in event
     ? [h("span"), badge("warn", `Events may be missing here: ${event.gap}`)]
-    : [h("time", { datetime: event.timestamp }, moment(event.timestamp)), h("span", null, link("nodes", event.source), " ", h("span", { class: event.failed ? "bad" : null }, event.summary))]))));
+    : [h("time", { datetime: event.timestamp }, moment(event.timestamp)), h("span", null, link("nodes", event.source), " ", h("span", { class: event.failed ? "bad" : null }, withMoments(event.summary)))]))));

@@ -14,18 +14,19 @@ import * as rollout from "./rollout.js";
 import { href, parseRoute } from "./route.js";
 import * as seats from "./seats.js";
 import { Session } from "./session.js";
+import { titleReader } from "./titles.js";
 import { askForToken, storeToken, storedToken } from "./token.js";
-import { span } from "./words.js";
+import { ZONE, span } from "./words.js";
 
 /** @import { Page, Readings, Refusal, State, View } from "./types.js" */
 
-/** @type {Record<string, { mount: (place: HTMLElement, page: Page) => View, reading: keyof Readings, what: string }>} */
+/** @type {Record<string, { mount: (place: HTMLElement, page: Page) => View, reading: keyof Readings, what: string, hasSeatSearch?: true }>} */
 const VIEWS = {
   nodes: { mount: nodes.mount, reading: "fleet", what: "the fleet" },
-  seats: { mount: seats.mount, reading: "fleet", what: "the fleet" },
-  budgets: { mount: budgets.mount, reading: "budgets", what: "the budgets" },
+  seats: { mount: seats.mount, reading: "fleet", what: "the fleet", hasSeatSearch: true },
+  budgets: { mount: budgets.mount, reading: "budgets", what: "the budgets", hasSeatSearch: true },
   rollout: { mount: rollout.mount, reading: "rollout", what: "the rollout" },
-  changes: { mount: changes.mount, reading: "changes", what: "the changes" },
+  changes: { mount: changes.mount, reading: "changes", what: "the changes", hasSeatSearch: true },
 };
 
 /** Messages that arrive within this time are drawn together. */
@@ -41,10 +42,14 @@ let isDrawDue = false;
 const page = {
   call: (method, path, options) => call(session?.token ?? null, method, path, options),
   go: (view, name) => { location.hash = href(view, name); },
+  redraw: drawSoon,
 };
+const titles = titleReader(page);
 
 const route = () => parseRoute(location.hash);
 const chosenSeat = () => route().view === "seats" ? route().name : null;
+/** @type {(session: Session) => State} */
+const stateOf = (session) => ({ ...session.state(), route: route(), titles: titles.known() });
 
 /** @param {string} token Empty for reading without one. */
 function start(token) {
@@ -52,7 +57,7 @@ function start(token) {
   session = new Session(token || null, chosenSeat(), {
     changed: drawSoon,
     looked: () => {
-      const state = session && { ...session.state(), route: route() };
+      const state = session && stateOf(session);
       if (state) drawTitle(attention(state), state, state.now);
     },
     denied: signOut,
@@ -85,7 +90,8 @@ function drawSoon() {
 
 function draw() {
   if (!session || document.hidden) return;
-  const state = { ...session.state(), route: route() }, answer = attention(state);
+  const state = stateOf(session), answer = attention(state);
+  if (VIEWS[state.route.view]?.hasSeatSearch) titles.follow(state.readings.rollout);
   drawLink(state);
   drawAnswer(answer, state);
   drawTitle(answer, state, null);
@@ -96,7 +102,7 @@ function draw() {
 function drawLink({ link, readings: { health, fleet } }) {
   const isLost = link.state === "lost", node = health.value;
   patch(byId("name"), fleetName(fleet.value) || "crewlet");
-  patch(byId("about"), node && `node ${node.node} · ${node.version} · `, session?.token ? null : "no token · ",
+  patch(byId("about"), node && `node ${node.node} · ${node.version} · `, session?.token ? null : "no token · ", `times in ${ZONE} · `,
     h("span", { class: `link ${link.state}` }, isLost ? "not connected" : link.state));
   byId("link").hidden = !isLost;
   patch(byId("link"), isLost && [

@@ -5,7 +5,7 @@ import { h, patch } from "./dom.js";
 import { seenFaults } from "./node-state.js";
 import { command } from "./parts.js";
 import { href } from "./route.js";
-import { UNKNOWN, crewlet, groups, moment, plural, some } from "./words.js";
+import { UNKNOWN, byName, crewlet, groups, moment, plural, some, withMoments } from "./words.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { Standing } from "./node-state.js" */
@@ -27,7 +27,7 @@ export function mountDetail(page) {
   async function ask(id, about, now) {
     const asked = explanation = { about, text: "Asking the node…" };
     const reply = await page.call("GET", `query/nodes/${encodeURIComponent(id)}/posture`);
-    asked.text = reply.ok ? `At ${moment(now)}: ${reply.value.text.trim()}` : explain(reply.refusal);
+    asked.text = reply.ok ? `At ${moment(now)}: ${withMoments(reply.value.text.trim())}` : explain(reply.refusal);
   }
 
   /**
@@ -68,9 +68,10 @@ function moveFocus(panel, opened, closed) {
  * @param {string | null} explanation
  */
 function describe({ id, node, presence }, fleet, explanation) {
-  const lines = (/** @type {string[] | null | undefined} */ list) => list ? list.length === 0 ? "none" : list.map((line) => h("p", null, line)) : UNKNOWN;
+  const lines = (/** @type {string[] | null | undefined} */ list) => list ? list.length === 0 ? "none" : list.map((line) => h("p", null, withMoments(line))) : UNKNOWN;
   const words = (/** @type {string[] | null | undefined} */ list) => list ? list.join(", ") || "none" : UNKNOWN;
   const faults = groups(seenFaults(fleet.faults).filter(({ seenBy, subject }) => seenBy === id || subject === id), ({ kind, detail }) => `${kind}: ${detail}`);
+  const seats = fleet.seats.filter((seat) => seat.node === id).map(({ name }) => name).sort(byName);
   /** @type {[string, Child][]} */
   const entries = [
     ["Posture", explanation ?? `${UNKNOWN}: the node is ${presence}. The lines below are its last report.`],
@@ -78,6 +79,7 @@ function describe({ id, node, presence }, fleet, explanation) {
     ["Faults", faults.size > 0 || Object.hasOwn(fleet.faults, id)
       ? lines([...faults].map(([text, all]) => `${text} (seen by ${some(all.map(({ seenBy }) => seenBy))} since ${moment(all[0]?.since)})`)) : UNKNOWN],
     ["MCP servers", lines(node?.mcp?.map(({ server, state, since, tools, error }) => `${server}: ${state} since ${moment(since)}, ${error ?? plural(tools, "tool")}`))],
+    ["Seats", seats.length === 0 ? "none" : some(seats)],
     ["Seats that wait", lines(node?.waits?.map(({ seats, count, why, since }) => `${some(seats, count)} since ${moment(since)}: ${why}`))],
     ["Duties", words(fleet.duties.filter((duty) => duty.node === id).map(({ name }) => name))],
     ["Roles", words(node?.roles)],

@@ -57,6 +57,15 @@ export function standings(fleet, changes) {
 export const liveNodes = (fleet) => fleet.nodes.filter(({ id, owner }) => owner && entry(fleet.silent_seconds, id) === undefined);
 
 /**
+ * The seats whose holder is silent or gone. Their leases have not ended yet, so no other node works them.
+ * @param {Fleet} fleet
+ */
+export function silentSeats(fleet) {
+  const live = new Set(liveNodes(fleet).map(({ id }) => id));
+  return fleet.seats.filter(({ node }) => !live.has(node));
+}
+
+/**
  * How far a node is with the target epoch.
  * @param {FleetNode} node
  * @param {number | null} target

@@ -4,7 +4,7 @@ import { h, patch } from "./dom.js";
 import { inventoryOf, lastBackup, storeSize, throughput, versions } from "./inventory.js";
 import { addressCell, brokerCell, configCell, rateCell, serversCell, stateCell, turnsCell } from "./node-cells.js";
 import { mountDetail } from "./node-detail.js";
-import { applyState, liveNodes, seenFaults, standings } from "./node-state.js";
+import { applyState, liveNodes, seenFaults, silentSeats, standings } from "./node-state.js";
 import { badge, facts, number, table, unknown } from "./parts.js";
 import { href } from "./route.js";
 import { count, plural, span } from "./words.js";
@@ -99,7 +99,7 @@ const idLink = (id) => h("a", { href: href("nodes", id) }, id.split(/(?<=\.)/).f
  * @param {Standing[]} all
  */
 function summary(fleet, all) {
-  const live = liveNodes(fleet), { free, unplaceable, target_epoch: target } = fleet;
+  const live = liveNodes(fleet), silent = silentSeats(fleet).length, { free, unplaceable, target_epoch: target } = fleet;
   const workers = live.filter(({ roles }) => roles?.includes("seats") ?? true);
   const total = (/** @type {(number | null)[]} */ list) => list.reduce((sum, n) => sum === null || n === null ? null : sum + n, 0);
   const away = ["silent", "gone", "stopped"].map((state) => [state, all.filter(({ presence }) => presence === state).length]).filter(([, n]) => n !== 0);
@@ -110,7 +110,8 @@ function summary(fleet, all) {
   const config = isBehind ? "behind" : applied > 0 && applied === live.length ? "current" : unknown();
   return facts([
     ["Live nodes", count(live.length), away.map(([state, n]) => `${n} ${state}`).join(", ") || (fleet.silent_seconds ? "none is silent" : "silence is unknown")],
-    ["Seats held", count(fleet.seats.length), `without a holder: ${count(free && unplaceable && free.length + unplaceable.length)}`],
+    ["Seats held", count(fleet.seats.length - silent), silent > 0 && badge("bad", `on a silent node: ${count(silent)}`),
+      `without a holder: ${count(free && unplaceable && free.length + unplaceable.length)}`],
     ["Turns running", number(total(workers.map(({ turns }) => turns))), `limit: ${count(total(workers.map(({ max_concurrent }) => max_concurrent)))}`],
     card("Turns completed", throughput(fleet)),
     ["Config", config, target !== null && `applied on ${count(applied)} of ${plural(live.length, "node")}`],

@@ -5,7 +5,7 @@ import { explain } from "./api.js";
 import { h, patch } from "./dom.js";
 import { confirmed } from "./parts.js";
 import { isInDoubt } from "./seat-outbox.js";
-import { moment, plural } from "./words.js";
+import { moment, plural, withMoments } from "./words.js";
 
 /** @import { Page, SeatLog } from "./types.js" */
 /** @typedef {{ conversations: { conversation: string, exchanges: number, last_at: string }[], next: string | null }} Listed */
@@ -13,12 +13,29 @@ import { moment, plural } from "./words.js";
 
 const PAGE_LENGTH = 10;
 
+/** The node writes this line above each delivery. It quotes a sender's text that imitates the line. */
+const SENDER_LINE = /(?:^|\n\n)From ([^\n]+), (\d{4}-\d\d-\d\dT\S+):\n/;
+
 /** @type {(kind: string, label: string, text: string) => HTMLElement} */
 export const said = (kind, label, text) => h("div", { class: `said ${kind}` }, h("p", { class: "soft" }, label), h("p", { dir: "auto" }, text));
 
+/**
+ * The deliveries of one turn, each under its sender and time.
+ * @param {string} asked
+ */
+function deliveries(asked) {
+  const [beginning = "", ...parts] = asked.split(SENDER_LINE);
+  const all = beginning !== "" || parts.length === 0 ? [said("asked", "Asked", beginning)] : [];
+  for (let at = 0; at < parts.length; at += 3) {
+    const [from, time = "", text = ""] = parts.slice(at, at + 3);
+    all.push(said("asked", `From ${from} at ${withMoments(time)}`, text));
+  }
+  return all;
+}
+
 /** @type {(all: SeatLog["exchanges"], calls?: PastCall[]) => HTMLElement[]} */
 export const exchangeList = (all, calls = []) => all.map(({ at, asked, replied }, position) => h("div", { key: `exchange ${at}` },
-  said("asked", "Asked", asked),
+  deliveries(asked),
   calls.filter((call) => call.exchange === position).flatMap((call) => [
     said("called", `Called ${call.tool}`, call.arguments),
     said("called", call.result === "error" ? "Error" : "Result", call.text),

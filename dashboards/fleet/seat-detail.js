@@ -5,11 +5,11 @@ import { command, staleNote } from "./parts.js";
 import { href } from "./route.js";
 import { pauseControls, sendBox } from "./seat-actions.js";
 import { exchangeList, said, seatConversations } from "./seat-conversations.js";
-import { OTHER_WAIT, WAITS, waitHelp } from "./waits.js";
-import { UNKNOWN, capital, count, crewlet, deliveryCommand, groups, moment, plural, some } from "./words.js";
+import { OTHER_WAIT, WAITS, waitHelp, workable } from "./waits.js";
+import { UNKNOWN, capital, count, crewlet, deliveryCommand, groups, moment, plural, some, withMoments } from "./words.js";
 
 /** @import { Seat } from "./seat-index.js" */
-/** @import { Page, SeatLog, SeatState, State } from "./types.js" */
+/** @import { Page, Rollout, SeatLog, SeatState, State } from "./types.js" */
 
 /** The conversation follows new replies while it is scrolled this close to its end, in pixels. */
 const NEAR_END = 24;
@@ -35,8 +35,9 @@ function facts({ holder, waiting, work }, listed) {
 /**
  * Everything that keeps the seat from its work, and what helps.
  * @param {SeatState} state
+ * @param {Rollout | null} rollout
  */
-function causes({ seat, holder, paused, braked, nodes, work }) {
+function causes({ seat, holder, paused, braked, nodes, work }, rollout) {
   /** @type {(title: string, details: string[], commands?: string[]) => HTMLElement} */
   const cause = (title, details, commands = []) =>
     h("li", null, h("b", null, title), details.map((detail) => h("p", null, detail)), commands.length > 0 && h("p", { class: "commands" }, commands.map(command)));
@@ -51,7 +52,7 @@ function causes({ seat, holder, paused, braked, nodes, work }) {
     !isPlaceable && cause("No live node may hold this seat", [...obstacles, "Start a node that fits, or change the seat's placement."], [crewlet("explain", "seat", seat)]),
     isPlaceable && holder === null && cause("No node holds this seat yet", ["A node claims a free seat within seconds."]),
     holder !== null && !work && cause(`${holder} holds this seat, and does not answer`, ["Another node takes the seat if the lease ends."], [crewlet("explain", holder)]),
-    wait && cause(`Waiting since ${moment(wait.since)}: ${kind.label}`, [capital(wait.why), kind.advice], waitHelp(wait.reason, seat)),
+    wait && cause(`Waiting since ${moment(wait.since)}: ${kind.label}`, [capital(withMoments(wait.why)), kind.advice], workable(waitHelp(wait.reason, seat), rollout)),
     holder !== null && work?.held_back && cause(`${holder} starts no turn`, [work.held_back], [crewlet("explain", holder)]),
   ].filter(Boolean);
   return all.length > 0 && h("ul", { id: "seat-causes", class: "warnings", "aria-label": "Why it waits" }, all);
@@ -67,7 +68,7 @@ function conversation({ exchanges, waiting, waiting_count }) {
     exchangeList(exchanges),
     waiting.map(({ id, from, at, text, waiting: why }) => h("div", { key: `delivery ${id}` },
       said("pending", `From ${from} at ${moment(at)}, without a reply yet`, text),
-      why && h("p", { class: "note" }, capital(why.why)))),
+      why && h("p", { class: "note" }, capital(withMoments(why.why))))),
     unlisted === null && h("p", { class: "note" }, "More deliveries wait than the node can count."),
     unlisted !== null && unlisted > 0 && h("p", { class: "note" }, `${plural(unlisted, "more delivery waits", "more deliveries wait")}.`),
     exchanges.length + waiting.length === 0 && h("p", { class: "note" }, "No messages yet."),
@@ -98,7 +99,7 @@ export function seatDetail(page) {
     element,
     focus: () => title.focus(),
     /** @type {(state: State, listed: Seat | undefined) => void} */
-    update({ route: { name }, readings: { fleet, seat, seat_log: log } }, listed) {
+    update({ route: { name }, titles, readings: { fleet, rollout, seat, seat_log: log } }, listed) {
       element.hidden = name === null;
       if (name === null) return;
       patch(title, `Seat ${name}`);
@@ -106,8 +107,9 @@ export function seatDetail(page) {
       const isAbsent = seat.error?.error === "no_such_seat";
       const state = isAbsent ? null : seat.value;
       patch(about,
+        titles?.has(name) && h("p", { id: "seat-role", class: "soft", dir: "auto" }, titles.get(name)),
         isAbsent ? h("p", { class: "stale" }, "The company that this node serves has no such seat.") : staleNote(seat, "this seat"),
-        state && h("div", { key: name, class: seat.current ? null : "outdated" }, facts(state, fleet.current || !seat.current ? listed : undefined), causes(state)));
+        state && h("div", { key: name, class: seat.current ? null : "outdated" }, facts(state, fleet.current || !seat.current ? listed : undefined), causes(state, rollout.value)));
 
       const before = scroller();
       const follows = !before || before.scrollHeight - before.scrollTop - before.clientHeight < NEAR_END;
@@ -122,7 +124,7 @@ export function seatDetail(page) {
       if (after && (follows || after !== before)) after.scrollTop = after.scrollHeight;
 
       const isPaused = state ? state.paused !== null : listed?.states.includes("paused") === true;
-      pause.update(name, { isPaused, isBraked: Boolean(state?.braked) });
+      pause.update(name, { isPaused, isBraked: Boolean(state?.braked) }, seat);
       pause.element.hidden = isAbsent && !isPaused;
       keyed.update(log.value ? name : "");
       send.update(name);

@@ -18,6 +18,7 @@ const NARROW_MAX = 400;
 /** @type {Record<SeatState, string>} Each state has its own shape, so that colour is never the only sign. */
 const SHAPES = {
   unplaceable: "m5 0l5 5-5 5-5-5z",
+  silent: "m0 .5h10l-5 9.5z",
   braked: "m2 0l3 3 3-3 2 2-3 3 3 3-2 2-3-3-3 3-2-2 3-3-3-3z",
   paused: "m1 .5h3v9h-3zm5 0h3v9h-3z",
   waiting: "m5 0l5 9.5h-10z",
@@ -51,11 +52,11 @@ export const shape = (state) =>
  * @param {string | null} opened The handle of the open seat.
  */
 export const links = (seats, opened) =>
-  h("ul", { class: "seat-links" }, ...seats.map(({ handle, states }) =>
+  h("ul", { class: "seat-links" }, ...seats.map(({ handle, title, states }) =>
     h("li", { key: handle },
       h("a", { href: href("seats", handle), "data-seat": handle, "aria-current": handle === opened ? "true" : null },
         shape(states[0]),
-        h("span", {}, handle, h("span", { class: states[0] === "held" ? "unseen" : "soft" }, ` ${states.join(", ")}`))))));
+        h("span", {}, handle, title && [" ", h("span", { class: "title soft" }, title)], h("span", { class: states[0] === "held" ? "unseen" : "soft" }, ` ${states.join(", ")}`))))));
 
 /**
  * The states of a group in words, without the plain "held".

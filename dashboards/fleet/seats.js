@@ -4,10 +4,10 @@ import { h, patch } from "./dom.js";
 import { seatDetail } from "./seat-detail.js";
 import { STATES, filterSeats, indexSeats, isFiltered, rankSeats } from "./seat-index.js";
 import { links, map, shape } from "./seat-map.js";
-import { capital, count, plural, some } from "./words.js";
+import { UNKNOWN, capital, count, plural, some } from "./words.js";
 
 /** @import { Filter, Index, Seat, SeatState } from "./seat-index.js" */
-/** @import { Fleet, Page, View } from "./types.js" */
+/** @import { Fleet, Page, State, View } from "./types.js" */
 
 /** The map shows up to this many seats as links. More become shapes, beside a list in pages. */
 const NAMED_MAX = 120;
@@ -16,6 +16,7 @@ const PAGE_LENGTH = 20;
 /** @type {Record<SeatState, string>} */
 const MEANINGS = {
   unplaceable: "No live node may hold the seat.",
+  silent: "The seat's holder is silent. Its deliveries wait until that node returns, or another one takes the seat.",
   braked: "The seat ended several processes, and waits.",
   paused: "An operator paused the seat.",
   waiting: "The seat's deliveries wait, for example for a provider or a budget.",
@@ -38,6 +39,18 @@ function caveats({ counts, unnamed, unreported }) {
 }
 
 /**
+ * How many seats have a state. If a holder does not say which of its seats wait, only a lower bound of those is known.
+ * @param {SeatState} state
+ * @param {Index} index
+ */
+function figure(state, { counts, unnamed, unreported }) {
+  if (state !== "waiting") return count(counts[state]);
+  const known = unnamed > 0 ? `${count(counts.waiting)} + ${count(unnamed)}` : count(counts.waiting);
+  if (unreported.length === 0) return known;
+  return counts.waiting === 0 && unnamed === 0 ? UNKNOWN : `${known} or more`;
+}
+
+/**
  * @param {HTMLElement} place
  * @param {Page} page
  * @returns {View}
@@ -47,6 +60,8 @@ export function mount(place, page) {
   const filter = { text: "", states: new Set(), node: "" };
   /** @type {Fleet | null} */
   let fleet = null;
+  /** @type {State["titles"]} */
+  let titles = null;
   /** @type {Index | null} */
   let index = null;
   /** @type {string | null} */
@@ -104,14 +119,14 @@ export function mount(place, page) {
   }
 
   /** @type {(state: SeatState, index: Index) => HTMLElement} */
-  const toggle = (state, { counts, unnamed }) =>
+  const toggle = (state, index) =>
     h("button", {
       type: "button", key: state, title: MEANINGS[state], "aria-pressed": filter.states.has(state), "data-state": state,
       onclick: () => {
         if (!filter.states.delete(state)) filter.states.add(state);
         refilter();
       },
-    }, shape(state), `${capital(state)} `, h("b", null, count(counts[state]), state === "waiting" && unnamed > 0 && ` + ${count(unnamed)}`));
+    }, shape(state), `${capital(state)} `, h("b", null, figure(state, index)));
 
   /** One page of the matches. It is the way to a seat for a keyboard and a screen reader. */
   function list() {
@@ -152,6 +167,7 @@ export function mount(place, page) {
         h("span", { id: "seat-total" }, total()),
         isFiltered(filter) && h("button", { type: "button", onclick: clear }, "Show all")),
       h("p", { key: "caveats", id: "seat-caveats", class: "note" }, caveats(index)),
+      titles === null && filter.text.trim() !== "" && h("p", { key: "titles", class: "note" }, "The page has not read the titles, so it searches only the handles."),
       !isNamed && list(),
       groups.length > 0 && map(groups, { isNamed, opened, open }),
     ]);
@@ -162,9 +178,9 @@ export function mount(place, page) {
   return {
     update(state) {
       const [before, { value }] = [opened, state.readings.fleet];
-      const hasChanged = value !== fleet;
-      [fleet, opened] = [value, state.route.name];
-      if (hasChanged) index = fleet && indexSeats(fleet);
+      const hasChanged = value !== fleet || state.titles !== titles;
+      [fleet, titles, opened] = [value, state.titles, state.route.name];
+      if (hasChanged) index = fleet && indexSeats(fleet, titles);
       if (hasChanged || opened !== before) draw();
       detail.update(state, opened === null ? undefined : index?.seats.get(opened));
       if (opened === before) return;

@@ -31,6 +31,15 @@ export function fill(window) {
   return part >= 1 || window.refused_at !== null ? "spent" : "nearly";
 }
 
+/**
+ * The spent window that ends last, and of those the longest. Deliveries wait until its end. Null if none is spent.
+ * @param {Budget | undefined} budget
+ */
+export function lastSpent(budget) {
+  const spent = budget?.windows.filter((window) => fill(window) === "spent") ?? [];
+  return spent.sort((a, b) => Date.parse(a.ends_at) - Date.parse(b.ends_at)).at(-1) ?? null;
+}
+
 /** @type {WeakMap<Budget[], Ranked[]>} */
 const RANKED = new WeakMap();
 

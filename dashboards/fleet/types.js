@@ -97,6 +97,7 @@
  * @property {number} epoch
  * @property {string} activated_at
  * @property {number | null} confirm_seconds_left Null if the revision needs no confirmation.
+ * @property {{ revision_id: string, summary: string } | null} undo_target Null if an undo cannot work.
  * @property {string} progress
  * @property {{ node: string, applied: boolean | null, error: string | null }[]} nodes
  */
@@ -128,6 +129,7 @@
  * @property {string} error
  * @property {string} [detail]
  * @property {string} [hint]
+ * @property {string} [current_revision_id]
  */
 
 /**
@@ -174,6 +176,7 @@
  * @property {Link} link
  * @property {Readings} readings
  * @property {Memory} memory
+ * @property {Map<string, string> | null} titles Those of the seats that have one, by handle. Null until the page has read them.
  */
 
 /**
@@ -182,6 +185,7 @@
  * @typedef {object} Page
  * @property {(method: string, path: string, options?: CallOptions) => Promise<Reply>} call
  * @property {(view: string, name?: string | null) => void} go
+ * @property {() => void} redraw
  * @typedef {{ update: (state: State) => void }} View
  * @typedef {"good" | "warn" | "bad" | "soft"} Tone
  */

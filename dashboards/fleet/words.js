@@ -7,7 +7,12 @@ const NAMED_MAX = 3;
 
 const NUMBER = new Intl.NumberFormat("en");
 const TIME = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const DAY = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
+
+/** A time as the node writes it into a sentence: RFC 3339, and after an offset the name of the company's zone. */
+const NODE_TIME = /(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d))(?:\[[\w/+-]+\])?/g;
+
+/** The zone of every time on the page. */
+export const ZONE = TIME.resolvedOptions().timeZone;
 
 /** Orders names as people do: n2 before n10. */
 export const byName = new Intl.Collator("en", { numeric: true }).compare;
@@ -47,14 +52,21 @@ export function span(ms) {
 export const timeOfDay = (time) => TIME.format(new Date(time));
 
 /**
- * A time in the browser's zone, with its day unless that is today.
+ * The page's one spelling of a time: `2026-01-31 09:00:00`, in the browser's zone.
  * @param {string | number | null | undefined} time
  */
 export function moment(time) {
   const date = new Date(time ?? NaN);
   if (Number.isNaN(date.getTime())) return UNKNOWN;
-  return date.toDateString() === new Date().toDateString() ? TIME.format(date) : `${DAY.format(date)} ${TIME.format(date)}`;
+  const day = [date.getFullYear(), date.getMonth() + 1, date.getDate()].map((part) => String(part).padStart(2, "0")).join("-");
+  return `${day} ${TIME.format(date)}`;
 }
+
+/**
+ * A sentence of the node, with each time in it spelled as `moment` does. It is not for the text of a message.
+ * @param {string} sentence
+ */
+export const withMoments = (sentence) => sentence.replace(NODE_TIME, (_, time) => moment(time));
 
 /**
  * The first few of `total` names: "n1, n2, n3 and 97 more".

@@ -147,7 +147,8 @@ test("a killed member is one item, with all that follows from it", () => {
     Object.assign(fleet, { silent_seconds: { n3: 50 }, free: ["eve"], margin: { members: 3, may_fail: 0, reasons: ["n3 is away or behind"] } });
   });
   assert.equal(item.title, "Node n3 is gone");
-  assert.deepEqual(item.details, ["No word from n3 for 50 s.", "The broker of n3 cannot be reached.", "No more of the 3 members may fail. Stop no other node that has a broker.", "Seat eve has no holder."]);
+  assert.deepEqual(item.details, ["No word from n3 for 50 s.", "The broker of n3 cannot be reached.", "Seat seat-of-n3 waits for a takeover.",
+    "No more of the 3 members may fail. Stop no other node that has a broker.", "Seat eve has no holder."]);
 });
 
 test("a node is silent, gone, known only from a fault, or a stopped member", () => {
@@ -274,6 +275,27 @@ test("a failed server and a spent budget explain the seats that wait for them", 
     budgets[0].windows = [day(1000, 1000)];
     fleet.nodes[0].waits = [wait("budget", ["ada"])];
   }).title, "The company's budget is spent");
+});
+
+test("a spent budget names the end of its last spent window, which may be the company's", () => {
+  const month = (spent, ceiling) => ({ ...day(spent, ceiling), period: "month", ends_at: ago(-26 * 86_400) });
+  const line = (ofCompany, ofSeat) => answer(({ budgets }) => {
+    budgets[0].windows = ofCompany;
+    budgets.push({ seat: "ada", windows: ofSeat });
+  }).items.at(-1).details[0];
+  assert.equal(line([], [day(100, 50), month(100, 90)]), "ada: 100 of 90 tokens (111 %). The month ends in 26 days.");
+  assert.equal(line([], [day(100, 50), month(100, 105)]), "ada: 100 of 50 tokens (200 %). The day ends in 60 min.");
+  assert.equal(line([month(100, 90)], [day(100, 50)]), "ada: 100 of 50 tokens (200 %). The company's spent month ends in 26 days.");
+});
+
+test("no advice names an undo that cannot work", () => {
+  const { items } = answer(({ fleet, rollout }) => {
+    rollout.undo_target = null;
+    for (const one of fleet.nodes) Object.assign(one, { config_status: "error", config_error: "KEY is not set" });
+    fleet.nodes[0].waits = [wait("configuration", ["ada"])];
+  });
+  assert.equal(items.length, 2);
+  assert.doesNotMatch(JSON.stringify(items), /undo/i);
 });
 
 test("a budget is nearly spent from 90 %, and spent once a call is refused", () => {

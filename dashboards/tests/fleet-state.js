@@ -28,14 +28,15 @@ export function stateOf(change = () => {}, size = 3) {
       margin: size === 1 ? { members: 1, may_fail: 0, reasons: [] } : { members: 3, may_fail: 1, reasons: [] },
     },
     budgets: [{ seat: null, windows: [day(10, 1000)] }],
-    rollout: { revision: "cfg-1", epoch: 4, activated_at: ago(3600), confirm_seconds_left: null, progress: "converged", nodes: [] },
+    rollout: { revision: "cfg-1", epoch: 4, activated_at: ago(3600), confirm_seconds_left: null, progress: "converged", nodes: [],
+      undo_target: { revision_id: "cfg-0", summary: "" } },
     changes: { changes: [] },
     dead_letters: { dead_letters: [], next: null },
   };
   const state = {
     now: NOW, route: { view: "nodes", name: null }, link: { state: "live", why: "", isNew: false, silence: 100 },
     readings: Object.fromEntries(Object.entries(values).map(([name, value]) => [name, current(value)])),
-    memory: { free: null, spend: [], events: [] },
+    memory: { free: null, spend: [], events: [] }, titles: null,
   };
   change(values, state);
   return frozen(state);

@@ -22,7 +22,7 @@ test("a seat has each of its states, the most urgent first", () => {
   assert.deepEqual(Object.fromEntries([...seats].map(([handle, seat]) => [handle, seat.states.join()])), {
     wait: "waiting", both: "paused,waiting", brake: "braked", s10: "held", s1: "held", moved: "held", pinned: "unplaceable,paused", free: "free",
   });
-  assert.deepEqual(counts, { unplaceable: 1, braked: 1, paused: 2, waiting: 2, free: 1, held: 3 });
+  assert.deepEqual(counts, { unplaceable: 1, silent: 0, braked: 1, paused: 2, waiting: 2, free: 1, held: 3 });
 });
 
 test("groups begin with the seats without a holder, and include an idle node", () => {
@@ -46,6 +46,19 @@ test("a holder without a presence is silent, and its waits are unknown", () => {
   const { groups, unreported } = indexSeats(fleet({ nodes: [node("n2"), node("idle")], silent_seconds: { idle: 20 } }));
   assert.deepEqual(groups.filter((group) => group.isSilent).map((group) => group.node), ["idle", "n10"]);
   assert.deepEqual(unreported, ["n10"]);
+});
+
+test("the seats of a silent node are not held, and its last report of waits does not count", () => {
+  const { seats, counts, unnamed, unreported } = indexSeats(fleet({ silent_seconds: { n2: 30 } }));
+  assert.deepEqual([counts.silent, counts.waiting, counts.held, unnamed, unreported], [5, 0, 1, 0, ["n2"]]);
+  assert.deepEqual(seats.get("both").states, ["silent", "paused"]);
+  assert.equal(indexSeats(fleet({ silent_seconds: null })).counts.silent, null);
+});
+
+test("a search finds words of the handle and of the title", () => {
+  const index = indexSeats(fleet(), new Map([["s1", "Head of Exports"], ["free", "Head of Sales"]]));
+  const found = (text) => handles(filterSeats(index, filter({ text }))).join();
+  assert.deepEqual(["head", "EXPORTS head", "s1 head"].map(found), ["free,s1", "s1", "s1"]);
 });
 
 test("a filter combines words, states and a node", () => {

@@ -9,8 +9,13 @@ let browser, n1, n2, n3;
 
 before(async () => {
   let llm;
-  [browser, { nodes: [n1, n2, n3], llm }] = await Promise.all([launch(), cluster({ leaseSeconds: 10 })]);
-  await n1.apply(company(llm.url));
+  [browser, { nodes: [n1, n2, n3], llm }] = await Promise.all([launch(), cluster({ leaseSeconds: 24 })]);
+  const document = company(llm.url);
+  for (let number = 1; number <= 12; number++) document.roles[`spare-${number}`] = { provider: "main" };
+  await n1.apply(document);
+  await until("each node holds ten seats", async () => (await n1.call("GET", "/query/fleet")).nodes.map(({ seats }) => seats).join() === "10,10,10");
+  // A node counts as silent in the second half of its lease. An election would hide a part of that time.
+  await until("n1 leads", () => n1.call("POST", "/members/n1/lead"));
 });
 after(() => Promise.all([browser?.close(), killAll()]));
 
@@ -20,7 +25,29 @@ test("a killed node shows on another node's page, and its own page marks its dat
   for (const each of [page, own]) await shows(each.locator("#answer"), /^All is well$/);
   await shows(own.locator("#seat-facts"), /Holder\s+n\d/);
   await own.locator("#seat-message").fill("Typed before the fault");
+  const map = await open(t, browser, n1, { hash: "#seats" });
+  await map.getByRole("button", { name: "Silent 0" }).click();
+  const held = (await n1.call("GET", "/query/fleet")).seats.filter(({ node }) => node === "n3").map(({ name }) => name);
   await n3.act("kill");
+
+  await t.test("the seats of the silent node are counted and listed until the takeover", async () => {
+    const asked = held.filter((seat) => seat !== "sales-3").slice(0, 3);
+    for (const seat of asked) await n1.call("POST", `/seats/${seat}/messages`, { text: "Still there?" });
+    await Promise.all([
+      shows(page.locator("#summary"), "2 live nodes, 20 of 30 seats held, 10 on a silent node."),
+      shows(page.locator("#attention"), /10 seats wait for a takeover: \S+, \S+, \S+ and 7 more/),
+      shows(page.locator("#view-nodes .facts"), /Seats held\s+20\s+on a silent node: 10/),
+      shows(map.locator(".seat-legend"), /Silent\s+10\s[^]*Waiting\s+unknown\s[^]*Held\s+20/),
+      until("the map lists them", async () => {
+        assert.deepEqual(await map.locator(".seat-map a").evaluateAll((links) => links.map((link) => link.dataset.seat).sort()), held.toSorted());
+        return true;
+      }),
+    ]);
+    await picture(map, "seats-silent");
+    await picture(page, "node-silent");
+    await shows(map.locator(".seat-legend"), /Silent\s+0\s[^]*Waiting\s+0\s[^]*Held\s+30/);
+    await map.close();
+  });
 
   await shows(own.locator("#answer"), "The page has lost node n3");
   await shows(own.locator("#link"), /Not current: .* \d+ (s|min) old/);
@@ -32,7 +59,7 @@ test("a killed node shows on another node's page, and its own page marks its dat
   await shows(page.locator("#attention"), "crewlet ");
   await until("n1 and n2 have all seats", async () => {
     const seats = await page.locator("tr:is([data-node=n1], [data-node=n2]) [data-name=Seats]").allInnerTexts();
-    return seats.join() === "9,9";
+    return seats.join() === "15,15";
   });
   await picture(page, "node-killed");
 

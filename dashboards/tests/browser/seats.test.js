@@ -1,7 +1,7 @@
 // The view Seats, on three real nodes.
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { inspect, launch, open, shows, tabTo } from "./support/browser.js";
+import { inspect, launch, open, picture, shows, tabTo, view } from "./support/browser.js";
 import { READER, SEATS, cluster, company } from "./support/fleet.js";
 import { killAll, until } from "./support/processes.js";
 
@@ -10,6 +10,7 @@ let browser, nodes, llm;
 before(async () => {
   [browser, { nodes, llm }] = await Promise.all([launch(), cluster()]);
   const document = company(llm.url);
+  document.time_zone = "America/New_York";
   document.roles.archive = { provider: "main", placement: { labels: { zone: "vault" } } };
   await nodes[0].apply(document);
   await until("every node holds its share", async () => (await nodes[0].call("GET", "/query/fleet")).nodes.every((node) => node.seats === 6));
@@ -54,6 +55,80 @@ test("a seat's link shows its holder and token, and a message gets its answer th
   await shows(page.locator("#seat-log .replied"), "Noted: Where is order 1042?");
   assert.equal(await page.locator("#seat-message").inputValue(), "");
   assert.equal(loads, 0);
+});
+
+test("an answered message has one spelling of time, in the browser's zone", async (t) => {
+  await nodes[0].call("POST", "/seats/sales-1/messages", { text: "Ship it by 2027-03-01T12:00:00Z" });
+  const page = await open(t, browser, nodes[0], { hash: "#seats/sales-1", zone: "Asia/Tokyo" });
+  await shows(page.locator("#seat-log .replied"), "Noted: Ship it");
+  const [{ asked, at }] = (await nodes[0].call("GET", "/seats/sales-1/log")).exchanges;
+  const inTokyo = (time) => new Date(time).toLocaleString("sv", { timeZone: "Asia/Tokyo" });
+  const sentAt = /, (\S+)\[America\/New_York\]:/.exec(asked)[1];
+  assert.deepEqual(await page.locator("#seat-log p").allInnerTexts(), [
+    `From operator:operator at ${inTokyo(sentAt)}`, "Ship it by 2027-03-01T12:00:00Z",
+    `Replied at ${inTokyo(at)}`, "Noted: Ship it by 2027-03-01T12:00:00Z",
+  ]);
+  await shows(page.locator("#about"), "times in Asia/Tokyo");
+  await picture(page, "seat-answered");
+});
+
+test("each search for a seat finds it by its title", async (t) => {
+  await nodes[0].call("POST", "/seats/sales-1/messages", { text: "Spend some tokens" });
+  const page = await open(t, browser, nodes[0], { hash: "#seats" });
+  await page.getByLabel("Find a seat").fill("head of exports");
+  await maps(page, "sales-1");
+  await shows(page.locator(".seat-map a"), "Head of Exports");
+  await view(page, "budgets");
+  await page.locator("#budget-search").fill("exports");
+  await shows(page.locator("#view-budgets tbody th"), /^sales-1$/);
+  await nodes[0].call("POST", "/seats/sales-1/pause", { why: "Stocktaking" });
+  await view(page, "changes");
+  await page.locator("#change-search").fill("exports");
+  await shows(page.locator("#view-changes"), "paused sales-1");
+  await nodes[0].call("POST", "/seats/sales-1/resume");
+});
+
+test("a second click on Send keeps the result of the first, and a hint goes with the typing", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/billing-2" });
+  const [button, result] = [page.getByRole("button", { name: "Send" }), page.locator("#seat-sent")];
+  await button.click();
+  await shows(result, "Write a message first.");
+  await page.locator("#seat-message").fill("Pay invoice 12");
+  assert.equal(await result.innerText(), "");
+  await button.click();
+  await shows(result, /^Sent/);
+  await button.click();
+  assert.match(await result.innerText(), /^Sent/);
+  await shows(page.locator("#seat-log .replied"), "Noted: Pay invoice 12");
+  assert.equal(await timesAsked("Pay invoice 12"), 1);
+});
+
+test("the result of a pause or a resume goes when a command reverses it", async (t) => {
+  const page = await open(t, browser, nodes[0], { hash: "#seats/billing-3" });
+  const [button, result] = [page.locator("#seat-pause"), page.locator("#seat-acted")];
+  const isEmpty = () => until("no result is shown", async () => (await result.innerText()) === "");
+  await shows(page.locator("#seat-facts"), "Holder");
+  await page.locator("#seat-why").fill("On the page");
+  await button.dblclick();
+  await shows(result, "confirmed the pause");
+  await shows(button, "Resume");
+  await button.dblclick();
+  await shows(result, "Resumed.");
+  await nodes[1].call("POST", "/seats/billing-3/pause", { why: "By command" });
+  await shows(page.locator("#seat-causes"), "By command");
+  assert.equal(await result.innerText(), "");
+
+  // No reading falls between these two, so the page never sees the seat resumed.
+  await page.route("**/resume", async (route) => {
+    const response = await route.fetch();
+    await nodes[1].call("POST", "/seats/billing-3/pause", { why: "At once" });
+    await route.fulfill({ response });
+  }, { times: 1 });
+  await button.click();
+  await shows(page.locator("#seat-causes"), "At once");
+  await isEmpty();
+  await button.click();
+  await shows(result, "Resumed.");
 });
 
 test("a message whose reply is lost is delivered once, also when it is sent again", async (t) => {

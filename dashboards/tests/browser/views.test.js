@@ -92,12 +92,14 @@ test("a broken rollout shows its error and its diff, and undo by keyboard mends 
   await tabTo(page, "dialog button.danger");
   await page.keyboard.press("Enter");
   await shows(page.locator("#view-rollout"), "applied everywhere");
+  await shows(page.locator("#revisions tbody tr").first(), /failed on 3 of 3 nodes\s+undone by operator[^]*Use the new key/);
   await shows(page.locator("#answer"), /^All is well$/);
   assert.doesNotMatch(JSON.stringify(await nodes[2].call("GET", "/config")), /KEY_THAT_IS_NOT_SET/);
 });
 
 test("markup in names, messages and errors stays text, and every view passes axe and fits 320 px", async (t) => {
   const document = { ...company(llm.url), name: hostile("name"), _summary: hostile("summary") };
+  document.roles["orders-2"].title = hostile("title");
   document.providers.trial.model = hostile("model");
   const { epoch } = await nodes[0].apply(document);
   for (const node of nodes) await until(`${node.id} has applied it`, async () => (await node.call("GET", "/health")).applied_epoch === epoch);
@@ -107,6 +109,7 @@ test("markup in names, messages and errors stays text, and every view passes axe
   const page = await open(t, browser, nodes[0], { hash: "#seats/orders-1" });
   const isClean = async () => assert.deepEqual(await page.evaluate(() => [window.ran, window.document.querySelector("#planted, img")?.outerHTML]), [undefined, undefined]);
   await shows(page.locator("#attention"), hostile("model"));
+  await shows(page.locator('a[data-seat="orders-2"]'), hostile("title"));
   await shows(page.locator("#seat-log .replied"), `Noted: ${hostile("message")}`);
   await page.locator("#seat-why").fill(hostile("pause"));
   await page.locator("#seat-pause").click();

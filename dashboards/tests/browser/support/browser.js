@@ -22,11 +22,11 @@ export function launch() {
  * @param {import("node:test").TestContext} t
  * @param {import("playwright-core").Browser} browser
  * @param {import("./fleet.js").Node} node
- * @param {{hash?: string, token?: string, width?: number, failures?: RegExp}} [options] Chromium logs each failed request as an
- *   error. `failures` matches those that the test causes.
+ * @param {{path?: string, hash?: string, token?: string, width?: number, zone?: string, failures?: RegExp}} [options] Chromium logs
+ *   each failed request as an error. `failures` matches those that the test causes.
  */
-export async function open(t, browser, node, { hash = "", token = TOKEN, width = 1200, failures } = {}) {
-  const context = await browser.newContext({ viewport: { width, height: 800 }, colorScheme: "light", locale: "en-GB", timezoneId: "UTC" });
+export async function open(t, browser, node, { path = "/dashboard", hash = "", token = TOKEN, width = 1200, zone = "UTC", failures } = {}) {
+  const context = await browser.newContext({ viewport: { width, height: 800 }, colorScheme: "light", locale: "en-GB", timezoneId: zone });
   context.setDefaultTimeout(PATIENCE);
   const page = await context.newPage();
   const broken = [];
@@ -46,7 +46,7 @@ export async function open(t, browser, node, { hash = "", token = TOKEN, width =
     await context.close();
     assert.deepEqual(broken, []);
   });
-  await page.goto(`${node.url}/dashboard${hash}`);
+  await page.goto(`${node.url}${path}${hash}`);
   await page.locator("#token").fill(token);
   await page.keyboard.press("Enter");
   return page;

@@ -74,6 +74,7 @@ export const SEATS = TEAMS.flatMap((team) => [1, 2, 3].map((number) => `${team}-
 export function company(url) {
   const roles = Object.fromEntries(SEATS.map((seat) => [seat, { provider: "main" }]));
   roles["billing-1"].budget = { day: 4000 };
+  roles["sales-1"].title = "Head of Exports";
   roles["sales-3"].provider = "trial";
   const providers = { main: { base_url: url, model: "large" }, trial: { base_url: url, model: "lagre" } };
   return { name: "Acme", budget: { month: 100_000 }, providers, roles };

@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::chat::Owner;
+use engine::backoff::Backoff;
 use engine::env::Instant;
 use parking_lot::Mutex;
 
@@ -56,6 +57,11 @@ impl Suspicion {
     /// Other requests fail too.
     pub(super) fn excuse(&mut self) {
         *self = Suspicion { failures: self.failures, ..Suspicion::default() };
+    }
+
+    /// Whether the seat's next back-off could outlast the patience.
+    pub(super) fn is_nearly_overdue(&self, now: Instant) -> bool {
+        self.is_overdue(now + Backoff::default().limit(u32::MAX))
     }
 
     fn is_overdue(&self, now: Instant) -> bool {

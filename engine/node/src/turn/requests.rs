@@ -104,7 +104,6 @@ impl Requests<'_> {
         };
         // A limit of tokens passes within a minute.
         let least = if is_oversized { FLOOR } else { PATIENCE };
-        let is_separable = self.deliveries.len() > 1 && asked.entries.is_empty();
         let stop = if none.tokens > 0 && none.owner != Owner::Request {
             Stop::Failed { error: why(&none), is_charged: true }
         } else if none.owner == Owner::Request
@@ -113,9 +112,12 @@ impl Requests<'_> {
         {
             self.suspicion(std::mem::take);
             Stop::Refused(why(&none))
-        } else if is_separable && (asked.is_probed || is_oversized || none.cools()) {
+        } else if self.is_separable(asked) && (asked.is_probed || is_oversized || none.cools()) {
             // After a failure each delivery runs alone, so only the one at fault needs the patience.
             Stop::Failed { error: why(&none), is_charged: false }
+        } else if is_oversized && none.wait <= Some(SHORT_WAIT_MAX) && self.suspicion(|it| it.is_nearly_overdue(now)) {
+            // The seat's back-off would double the time for which the later messages wait.
+            Stop::Aside(Reason::Outage, why(&none), Some(SHORT_WAIT_MAX))
         } else {
             aside(if self.suspicion(|it| it.fails_alone) { Reason::Outage } else { reason(&none) }, &none)
         };
@@ -139,6 +141,11 @@ impl Requests<'_> {
             }
             tracing::warn!(seat = budget.seat, why = %no_room, "conversation_shortened");
         }
+    }
+
+    /// Whether the turn's deliveries could run one by one.
+    fn is_separable(&self, asked: &Asked<'_>) -> bool {
+        self.deliveries.len() > 1 && asked.entries.is_empty()
     }
 
     fn message(&self) -> (String, String) {

@@ -124,17 +124,22 @@ impl Requests<'_> {
             // While all nodes hold their requests for this one, one that had already left can still take its tokens.
             let is_crowded = self.breaker(key, |it| it.is_crowded(bytes, now));
             let waits_max = if is_crowded { 2 } else { 1 };
-            if is_short && (is_last_key || asked.needs_probe) && waits < waits_max {
+            let is_oversized = none.is_rate_limit && self.breaker(key, |it| it.is_oversized(bytes));
+            // The longer form of this request has had all the waits.
+            let is_hopeless = is_oversized && asked.proved == Some(none.status);
+            // The smaller request may be that of the same message, before others joined it. Its turn alone will show that.
+            let is_excused =
+                is_limited && !self.is_separable(asked) && self.breaker(key, |it| it.limits_smaller_than(bytes, now));
+            if is_short && !is_hopeless && (is_last_key || asked.needs_probe) && waits < waits_max {
                 waits += 1;
             } else if is_probe {
                 return Err(if none.tokens > 0 { Missed::Open(none) } else { Missed::Probe(none) });
-            } else if is_limited && self.breaker(key, |it| it.limits_smaller_than(bytes, now)) {
+            } else if is_excused {
                 self.suspicion(Suspicion::excuse);
                 return Err(Missed::Limited(none));
             } else if is_limited && self.breaker(key, |it| bytes <= it.largest) {
                 return Err(Missed::Limited(none));
             } else if is_settled || asked.is_probed || none.may_pass() {
-                let is_oversized = none.is_rate_limit && self.breaker(key, |it| it.is_oversized(bytes));
                 return Err(Missed::Request(none, is_oversized));
             } else {
                 asked.needs_probe = true;

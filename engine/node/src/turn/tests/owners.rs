@@ -274,6 +274,36 @@ async fn message_beside_one_that_fails_alone_does_not_wait_for_the_verdict() {
 }
 
 #[tokio::test]
+async fn message_behind_an_oversized_one_waits_under_two_minutes() {
+    for keys in [json!(["${ONE}"]), json!(["${ONE}", "${TWO}"])] {
+        let limited = || Reply::Fails(429, "no".to_owned());
+        let provider = Provider::start(move |request| if request.bytes > 100_000 { limited() } else { yes() }).await;
+        let fleet = Fleet::new();
+        let mut company = company(&provider.url);
+        company["providers"]["main"]["api_keys"] = keys;
+        let holder = fleet.holder(1, &company).await;
+        for earlier in ["one", "two", "three"] {
+            fleet.send(&[earlier]).await;
+            fleet.outcome(earlier).await;
+        }
+        let plane = &holder.node.plane;
+        let large = Delivery { at: fleet.env.wall(), ..delivery(&"x".repeat(130_000)) };
+        crate::mail::post::send(plane, "ada", None, &large).await.unwrap();
+        // The next message joins a turn that has already been limited.
+        holder.waits_for(&fleet, Reason::Outage).await;
+        fleet.send(&["next"]).await;
+        let mut skipped = Duration::ZERO;
+        while !provider.requests().iter().any(|request| request.bytes < 100_000 && request.last().ends_with("next")) {
+            assert!(skipped < Duration::from_secs(120), "the next message still waits");
+            skip(Duration::from_millis(250)).await;
+            skipped += Duration::from_millis(250);
+            fleet.env.sleep(Duration::from_millis(5)).await;
+        }
+        assert_eq!(fleet.outcome("d1").await.end, coordproto::record::outcome::End::DeadLetter);
+    }
+}
+
+#[tokio::test]
 async fn garbled_call_gets_the_same_request_again() {
     let mut replies = [yes(), Reply::Fails(500, "Failed to parse tool call".to_owned()), yes(), yes()].into_iter();
     let (fleet, provider) = (Fleet::new(), Provider::start(move |_| replies.next().unwrap()).await);

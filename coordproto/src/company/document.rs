@@ -121,16 +121,16 @@ pub struct Integration {
     pub scheme: Scheme,
     /// The events that start a turn. `None` stands for all.
     pub events: Option<Vec<String>>,
-    /// The rules for webhooks that start no turn. An empty list says that none is needed.
+    /// The rules for webhooks that start no turn.
     #[serde(default, deserialize_with = "ignore_rules")]
     pub(super) ignore: Option<Vec<IgnoreRule>>,
-    /// Whether a message of the Slack app itself starts a turn.
+    /// Whether a webhook that reports the agent's own post starts a turn.
     #[serde(default)]
     pub own_posts: bool,
     /// Whether the seat gets only mentions in Slack channels, and replies in the threads that it follows.
     #[serde(default)]
     pub follow_threads: bool,
-    /// Where a webhook names its conversation.
+    /// Where a webhook names its conversation. `None` stands for the default of its scheme.
     #[serde(default, deserialize_with = "key_source")]
     pub conversation: Option<KeySource>,
 }
@@ -161,6 +161,8 @@ pub enum Scheme {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum KeySource {
+    /// Nowhere: all webhooks enter the seat's shared history.
+    Shared,
     /// The channel and the thread of a Slack event.
     SlackThread,
     /// The repository and the number of an issue, a pull request or a discussion.
@@ -173,6 +175,7 @@ impl KeySource {
     pub(super) fn read(text: &str) -> Option<KeySource> {
         let is_pointer = |part: &str| part.len() > 1 && part.starts_with('/');
         match text {
+            "shared" => Some(KeySource::Shared),
             "slack_thread" => Some(KeySource::SlackThread),
             "github_issue" => Some(KeySource::GithubIssue),
             _ => text

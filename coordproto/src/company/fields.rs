@@ -156,7 +156,7 @@ const INTEGRATION: Shape = Shape::Fields(&[
     .most(ITEMS_MAX)
     .each(LINE_CHARS_MAX)
     .since(4),
-    field("own_posts", Shape::Flag, "Whether a message of the Slack app itself starts a turn. false by default.")
+    field("own_posts", Shape::Flag, "Whether a webhook that reports the agent's own post starts a turn. false by default.")
         .since(4),
     field(
         "follow_threads",
@@ -167,7 +167,7 @@ const INTEGRATION: Shape = Shape::Fields(&[
     field(
         "conversation",
         Shape::Text(Format::Conversation),
-        "Where a webhook names its conversation. By default, all share one history.",
+        "Where a webhook names its conversation. By default, each channel, issue or customer of the scheme has its own.",
     )
     .most(LINE_CHARS_MAX)
     .since(3),

@@ -67,7 +67,7 @@ impl Format {
             Format::Tool => "SERVER or SERVER/TOOL",
             Format::Conversation if KeySource::read(text).is_some() => return None,
             Format::Conversation => {
-                "slack_thread, github_issue, or JSON pointers with spaces between them, such as /ticket/id"
+                "shared, slack_thread, github_issue, or JSON pointers with spaces between them, such as /ticket/id"
             }
             Format::IgnoreRule if IgnoreRule::read(text).is_some() => return None,
             Format::IgnoreRule => {
@@ -108,7 +108,7 @@ impl Format {
             Format::Variable => Some("^[A-Za-z_][A-Za-z0-9_]*$".to_owned()),
             Format::Header => Some("^[A-Za-z0-9-]+$".to_owned()),
             Format::Tool => Some(r"^[A-Za-z0-9][A-Za-z0-9_-]{0,63}(?:/[\s\S]+)?$".to_owned()),
-            Format::Conversation => Some("^(?:slack_thread|github_issue|/[^ ]+(?: /[^ ]+)*)$".to_owned()),
+            Format::Conversation => Some("^(?:shared|slack_thread|github_issue|/[^ ]+(?: /[^ ]+)*)$".to_owned()),
             Format::IgnoreRule => Some(IgnoreRule::pattern()),
             Format::Url => Some(format!("^{URL}")),
             Format::Template => Some(TEMPLATE.to_owned()),

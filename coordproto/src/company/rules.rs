@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::document::{Company, Scheme};
+use super::document::{Company, KeySource, Scheme};
 use super::problem::{At, Problem, nearest};
 
 /// How many problems get a hint. Thousands of wrong names among thousands of seats must not take seconds.
@@ -74,11 +74,12 @@ pub(super) fn check(company: &Company, problems: &mut Vec<Problem>) {
             check_name(&mut found, &at.key("seat"), "seat in roles", &company.roles, &integration.seat);
         }
         let at_key = at.key("conversation");
-        if company.roles.get(&integration.seat).is_some_and(|role| role.require_conversation)
-            && integration.conversation.is_none()
-            && readable(&at_key.to_string())
-        {
-            found.push(at_key.problem("missing; its seat has require_conversation"));
+        if company.roles.get(&integration.seat).is_some_and(|role| role.require_conversation) {
+            if integration.conversation == Some(KeySource::Shared) {
+                found.push(at_key.problem("cannot be shared; its seat has require_conversation"));
+            } else if integration.conversation.is_none() && readable(&at_key.to_string()) {
+                found.push(at_key.problem("missing; its seat has require_conversation"));
+            }
         }
         if integration.follow_threads && integration.scheme != Scheme::Slack && readable(&at.key("scheme").to_string())
         {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::document::{Company, KeySource, Scheme};
+use super::document::Company;
 use super::fields::COMPANY;
 use super::format::Format;
 use super::ignore::{IgnoreRule, pointer_surprise};
@@ -31,7 +31,7 @@ pub(super) fn of(company: &Company, document: &Value) -> Vec<Problem> {
     let mut found = Found::default();
     seats(company, &mut found);
     servers_and_providers(company, &mut found);
-    integrations(company, document, &mut found);
+    integrations(company, &mut found);
     walk(&COMPANY, document, false, &At::Root, &mut found);
     for (count, last) in found.kinds.into_values().filter(|(count, _)| *count > PLACES_MAX) {
         found.named[last].rule += &format!(" (and at {} more places)", count - PLACES_MAX);
@@ -134,44 +134,16 @@ fn budget(ceilings: &Ceilings, company: Option<&Ceilings>, at: &At, found: &mut 
     }
 }
 
-fn integrations(company: &Company, document: &Value, found: &mut Found) {
+fn integrations(company: &Company, found: &mut Found) {
     let all = At::Root.key("integrations");
-    let has_shared_tools = company.mcp_servers.values().any(|one| one.shared);
-    let has_git_tools = company.mcp_servers.keys().any(|name| name.starts_with("git"));
     for (name, integration) in &company.integrations {
         let at = all.key(name);
-        let scheme = integration.scheme;
-        let events = integration.events.as_deref();
-        for (index, event) in events.into_iter().flatten().enumerate().filter(|(_, event)| *event != "*") {
+        for (index, event) in integration.events.iter().flatten().enumerate().filter(|(_, event)| *event != "*") {
             if event.contains(['*', ',']) || (event.contains(' ') && !event.contains(" Hook")) {
                 let rule =
                     "names one event, letter for letter. Give each event an item, in the spelling of the sender's API";
                 found.add(&at.key("events").item(index), rule);
             }
-        }
-        let rule = match scheme {
-            Scheme::Github => "/sender/login = LOGIN",
-            Scheme::Gitlab => "/user/username = NAME",
-            Scheme::Jira => "/comment/author/accountId = ID",
-            _ => continue,
-        };
-        let is_comment = |event: &String| {
-            event == "*" || ["comment", "note", "review"].iter().any(|word| event.to_ascii_lowercase().contains(word))
-        };
-        // A sender of the operator's own has the default scheme too.
-        let is_known_sender = document["integrations"][name]["scheme"].is_string()
-            || integration.conversation == Some(KeySource::GithubIssue)
-            || name.starts_with("git")
-            || has_git_tools;
-        let role = &company.roles[&integration.seat];
-        let has_tools = match &role.tools {
-            Some(tools) => !tools.is_empty(),
-            None => has_shared_tools || !role.mcp_servers.is_empty(),
-        };
-        let gets_comments = events.map_or(is_known_sender, |events| events.iter().any(is_comment));
-        if has_tools && gets_comments && integration.ignore.is_none() {
-            let advice = format!("Name its account with ignore: [\"{rule}\"], or write ignore: [] if it posts none");
-            found.add(&at, &format!("the agent would answer its own comments without end. {advice}"));
         }
     }
 }

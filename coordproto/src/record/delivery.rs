@@ -11,6 +11,7 @@ mod hook;
 use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 pub use self::announcement::Announcement;
 pub use self::backlog::{Backlog, Full, Limit, RECORDS_MAX};
@@ -36,6 +37,13 @@ pub struct Delivery {
     pub text: String,
     /// When it was sent, on the clock of the node that stored it.
     pub at: Timestamp,
+}
+
+impl Delivery {
+    /// The first 64 bits of its text's SHA-256, in hex.
+    pub fn text_digest(&self) -> String {
+        super::hex(&Sha256::digest(&self.text)[..8])
+    }
 }
 
 /// A delivery in the inbox of its seat.
@@ -141,10 +149,11 @@ impl DeadLetter {
 
     /// Its outcome, with the error.
     pub fn into_outcome(self) -> Outcome {
-        match self.outcome {
+        let outcome = match self.outcome {
             Some(outcome) => Outcome { error: Some(self.error), ..outcome },
             None => Outcome::dead_letter(&self.error, self.given_up_at),
-        }
+        };
+        outcome.of_delivery(self.conversation.as_ref(), &self.delivery)
     }
 }
 

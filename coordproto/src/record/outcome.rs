@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::conversation::ConversationKey;
+use super::delivery::Delivery;
 use super::status::cut;
 
 /// The longest reply that an outcome keeps. JSON can make it six times as long, which still fits a record.
@@ -148,6 +149,9 @@ pub struct Outcome {
     /// Whether a request of the turn lacked a part of the history or of the tools' results, because it was too long.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prompt_shortened: bool,
+    /// The [`Delivery::text_digest`] of its delivery. An erasure removes it, and releases up to 0.5.0 stored none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text_digest: Option<String>,
 }
 
 fn is_zero(count: &u64) -> bool {
@@ -171,7 +175,14 @@ impl Outcome {
             follows: Vec::new(),
             conversation: None,
             prompt_shortened: false,
+            text_digest: None,
         }
+    }
+
+    /// This outcome as that of one delivery, so that a repeat of the delivery differs from another use of its id.
+    #[must_use]
+    pub fn of_delivery(self, conversation: Option<&ConversationKey>, delivery: &Delivery) -> Outcome {
+        Outcome { conversation: conversation.cloned(), text_digest: Some(delivery.text_digest()), ..self }
     }
 
     /// The outcome of a delivery that was given up with this error.

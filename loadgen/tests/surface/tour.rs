@@ -183,7 +183,8 @@ impl Guide {
         self.call("DELETE /conversations/c?all=true", Null, 200).await;
         self.call("POST /seats/alpha/pause", json!({"why": "a tour"}), 200).await;
         self.call("POST /seats/alpha/messages", json!({"text": "Later", "id": "m2"}), 202).await;
-        self.call("POST /seats/alpha/messages", json!({"text": "Again", "id": "m2"}), 202).await;
+        self.call("POST /seats/alpha/messages", json!({"text": "Later", "id": "m2"}), 202).await;
+        self.call("POST /seats/alpha/messages", json!({"text": "Again", "id": "m2"}), 422).await;
         self.call("GET /seats/alpha/messages/m2", Null, 200).await;
         self.until("GET /seats/alpha/log", |log| log["exchanges"][0].is_object()).await;
         self.call("POST /seats/alpha/drop", json!({"waiting": true}), 200).await;

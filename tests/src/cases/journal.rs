@@ -63,7 +63,7 @@ pub async fn dead_letter_takes_its_turn_into_its_replay<S: Store>(t: Fixture<S>)
     assert_eq!(i.give_up(&waiting, &outcome, Some(&turn)).await, Ok(()));
     let dead = i.dead_letter("alpha", "m").await.expect("a definite answer").expect("it is dead");
     assert_eq!((i.dead_letters().await, i.dead_ids("alpha").await), (Ok(vec![dead.clone()]), Ok(vec!["m".into()])));
-    assert_eq!(dead.record.into_outcome(), outcome);
+    assert_eq!(dead.record.into_outcome(), outcome.of_delivery(None, &waiting.record.delivery));
     assert_eq!(i.replay("alpha", "m").await, Ok(true));
     let again = i.delivery("alpha", "m").await.expect("a definite answer").expect("it waits");
     assert_eq!((again.record.turn.clone(), i.waiting("alpha", 9).await), (Some(turn), Ok(vec![again])));

@@ -25,7 +25,7 @@ fn text(format: Format) -> BoxedStrategy<String> {
         Format::TimeZone => prop::sample::select(vec!["UTC", "Europe/Berlin", "Asia/Kolkata"]).prop_map_into().boxed(),
         Format::Cron => prop::sample::select(vec!["* * * * *", "0 9 * * 1-5", "0 9,17 1 * *"]).prop_map_into().boxed(),
         Format::Instant => Just("2026-09-23T18:00:00Z".to_owned()).boxed(),
-        Format::Conversation => "slack_thread|github|/?[ab/]{0,2}( /?[ab]{0,2})?".boxed(),
+        Format::Conversation => "shared|slack_thread|github|/?[ab/]{0,2}( /?[ab]{0,2})?".boxed(),
         Format::IgnoreRule => r#"/a? (=|!=|same as) (/b|"a b"|[a"' ]{0,2})( and /a = b?)?"#.boxed(),
         Format::Tool => "[ab_]{0,2}/?[a /]{0,2}".boxed(),
         Format::Url => url.boxed(),

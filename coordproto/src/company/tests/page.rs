@@ -139,7 +139,7 @@ pub(crate) fn kind(shape: &Shape) -> String {
             Format::TimeZone => "time zone",
             Format::Cron => "cron pattern",
             Format::Instant => "instant",
-            Format::Conversation => "`slack_thread`, `github_issue`, or JSON pointers",
+            Format::Conversation => "`shared`, `slack_thread`, `github_issue`, or JSON pointers",
             Format::IgnoreRule => "[rule](../agents/webhooks.md#ignore-webhooks-by-a-field)",
             Format::Tool => "`SERVER` or `SERVER/TOOL`",
             Format::Url => "URL",

@@ -49,30 +49,6 @@ fn ignore_rule_in_another_syntax_is_refused_with_an_example() {
 }
 
 #[test]
-fn sender_that_reports_comments_gets_a_suggested_rule() {
-    for (integration, field) in [
-        (json!({"scheme": "github"}), "/sender/login"),
-        (json!({"conversation": "github_issue"}), "/sender/login"),
-        (json!({"events": ["issue_comment.created"]}), "/sender/login"),
-        (json!({"scheme": "gitlab", "events": ["Note Hook"]}), "/user/username"),
-        (json!({"scheme": "jira"}), "/comment/author/accountId"),
-    ] {
-        let mut document = with(integration);
-        assert!(warnings(&document).contains(field), "{document}");
-        document["roles"]["ada"]["tools"] = json!([]);
-        assert_eq!(warnings(&document), "");
-    }
-    for integration in [
-        json!({}),
-        json!({"scheme": "slack"}),
-        json!({"scheme": "github", "events": ["push"]}),
-        json!({"scheme": "github", "ignore": []}),
-    ] {
-        assert_eq!(warnings(&with(integration)), "");
-    }
-}
-
-#[test]
 fn event_that_no_webhook_has_is_a_warning() {
     for event in ["charge.*", "push,issues", "Pull requests"] {
         assert!(warnings(&with(json!({"events": [event]}))).starts_with("integrations.i.events[0]: "), "{event}");
@@ -84,6 +60,8 @@ fn seat_that_requires_a_conversation_refuses_an_integration_without_one() {
     let mut document = with(json!({}));
     document["roles"]["ada"]["require_conversation"] = true.into();
     assert_eq!(problems(&document), ["integrations.i.conversation: missing; its seat has require_conversation"]);
+    document["integrations"]["i"]["conversation"] = "shared".into();
+    assert!(problems(&document)[0].starts_with("integrations.i.conversation: cannot be shared"));
     document["integrations"]["i"]["conversation"] = "/ticket".into();
     assert_eq!(problems(&document), [""; 0]);
 }

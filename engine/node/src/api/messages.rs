@@ -15,7 +15,7 @@ use super::seats::Why;
 #[serde(deny_unknown_fields)]
 pub struct Message {
     pub text: String,
-    /// A message with the same id is delivered once. By default the node draws an id.
+    /// A repeat with the same id is delivered once. Another text or conversation gets 422 `id_reused`. By default the node draws an id.
     pub id: Option<String>,
     /// The key of its conversation, at most 200 bytes. Messages without a key share their turns and one history.
     #[schema(value_type = Option<String>)]
@@ -26,7 +26,7 @@ pub struct Message {
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct Accepted {
     pub id: String,
-    /// How the node read a body that may be meant otherwise, such as JSON without its `Content-Type`.
+    /// How the node read a body that may be meant otherwise, such as a JSON document that is no message.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

@@ -72,7 +72,7 @@ pub(crate) enum SkipReason {
     DeadLetter,
     /// It is an ask that no open channel allows.
     NoChannel,
-    /// It is a webhook whose event the integration does not take.
+    /// It is a webhook whose event the integration does not take, or that reports the agent's own comment.
     Filtered,
 }
 

@@ -3,6 +3,7 @@
 //! A draining node stores them, too. The node that verifies holds the lease `worker:ingress`. Uses `crate::inbox`.
 //! Tests: `inbox/tests.rs`, `inbox/tests/webhooks.rs`.
 
+mod ids;
 mod retries;
 mod threads;
 
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::Error;
-use coordproto::company::Company;
 use coordproto::posture::gate::Work;
+use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::dropped::Tally;
 use coordproto::record::delivery::{Delivery, Hook};
 use engine::backoff::Backoff;
@@ -21,6 +22,7 @@ use engine::env::Env;
 use engine::slots::table::Row;
 use futures_util::future::{join, join_all, try_join_all};
 use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
 
 use self::retries::Judged;
 use super::{Duty, Parts, is_current};
@@ -29,6 +31,7 @@ use crate::inbox::intake::body::Body;
 use crate::inbox::intake::proof::recipient;
 use crate::inbox::intake::thread::{self, ThreadEvent};
 use crate::inbox::intake::{conversation, filter};
+use crate::inbox::signature::hex;
 use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
 use crate::observe::metrics::node::WEBHOOKS_REFUSED;
 use crate::plane::ask::{Topic, json};
@@ -54,6 +57,11 @@ struct Verified<'a> {
     seat: &'a str,
     /// Its body as text.
     text: String,
+    conversation: Option<ConversationKey>,
+    delivery_id: String,
+    /// A digest of its sender's id and its conversation, if the integration names where that is. Such a sender may count
+    /// its ids for each conversation.
+    scoped_id: Option<String>,
     /// Why its integration does not take it.
     filtered: Option<String>,
     /// The Slack mention that it reports, unless it is filtered.
@@ -164,19 +172,20 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
         }
     }
     election::wait(env, threads::follow_and_filter(plane, &mut verified)).await?;
+    election::wait(env, ids::keep_apart(plane, &mut verified)).await;
     let judged = election::wait(env, retries::judge(plane, &verified, now)).await;
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
         let row = one.row;
         let seat = one.seat;
         let hook = &one.row.record;
+        let delivery = one.delivery_id.clone();
         let mut filtered = None;
         let reason = match valid(hook, is_first)? {
             Some(true) if one.filtered.is_some() => {
                 filtered = one.filtered;
                 Some(SkipReason::Filtered)
             }
-            Some(true) => (valid(hook, deliver(plane, &applied.company, one).await)? == Some(false))
-                .then_some(SkipReason::Waiting),
+            Some(true) => (valid(hook, deliver(plane, one).await)? == Some(false)).then_some(SkipReason::Waiting),
             Some(false) => {
                 tracing::debug!(integration = hook.integration, sender_id = hook.sender_id, "webhook_repeated");
                 Some(SkipReason::Repeated)
@@ -188,7 +197,6 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
             tally.lock().add_filtered(&hook.integration, why);
         }
         let skipped = reason.map(|reason| {
-            let delivery = row.record.delivery_id();
             let from = sender(&row.record);
             TriggerSkipped { seat: seat.to_owned(), delivery, from, reason }
         });
@@ -235,22 +243,25 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Hook>) -> Result<Verified<'a>, S
     let is_thread_reply = thread.as_ref().is_some_and(|event| event.is_new_reply);
     let filtered = filter::why_filtered(&applied.company, &row.record, &text, is_thread_reply);
     let mention = filter::mention(&applied.company, &row.record, &text).filter(|_| filtered.is_none());
-    Ok(Verified { row, seat, text, filtered, mention, thread })
+    let conversation = filtered.is_none().then(|| conversation::of(&applied.company, &row.record, &text)).flatten();
+    let names_conversation = applied.company.integrations[&row.record.integration].conversation.is_some();
+    let scoped_id = match (&row.record.sender_id, &conversation) {
+        (Some(id), Some(key)) if names_conversation => Some(hex(&Sha256::digest(format!("{id} {key}"))[..16])),
+        _ => None,
+    };
+    let delivery_id = row.record.delivery_id();
+    Ok(Verified { row, seat, text, conversation, delivery_id, scoped_id, filtered, mention, thread })
 }
 
 /// Puts a verified webhook into the inbox of its seat.
-async fn deliver(
-    plane: &Plane,
-    company: &Company,
-    Verified { row, seat, text, .. }: Verified<'_>,
-) -> Result<bool, Error> {
+async fn deliver(plane: &Plane, webhook: Verified<'_>) -> Result<bool, Error> {
+    let Verified { row, seat, text, conversation, delivery_id, .. } = webhook;
     let hook = &row.record;
-    let conversation = conversation::of(company, &row.record, &text);
     let text = match &hook.event {
         Some(event) => format!("Event: {event}\n{text}"),
         None => text,
     };
-    let delivery = Delivery { id: row.record.delivery_id(), from: sender(hook), text, at: hook.at };
+    let delivery = Delivery { id: delivery_id, from: sender(hook), text, at: hook.at };
     crate::mail::post::send(plane, seat, conversation.as_ref(), &delivery).await
 }
 

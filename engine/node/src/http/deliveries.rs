@@ -65,6 +65,8 @@ fn not_accepted(refusal: Refusal) -> Response {
         Refusal::Body(BadBody::Encoding(_) | BadBody::Charset(_)) => {
             ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_body")
         }
+        Refusal::IdReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "id_reused")
+            .hint("give each message of a seat an id of its own, and repeat a request unchanged"),
         Refusal::Full(_) => {
             let full = ApiError::new(StatusCode::TOO_MANY_REQUESTS, "inbox_full").detail(why);
             return ([(RETRY_AFTER, FULL_RETRY_AFTER)], full.hint("send it again later")).into_response();
@@ -106,6 +108,7 @@ pub(super) fn check(
     responses(
         (status = 202, body = Accepted),
         (status = 404, body = ApiError),
+        (status = 422, body = ApiError, description = "Another message has this id."),
         (status = 429, body = ApiError, description = "The inbox is full.",
             headers(("Retry-After" = u32, description = "The seconds before another try."))),
     )
@@ -123,26 +126,33 @@ pub(super) async fn message(
         return Err(draining());
     }
     let applied = check(&control, |company| company.roles.contains_key(&handle), || ApiError::no_such_seat(&handle))?;
-    let (mut message, warnings) = super::messages::body::read(&headers, &body)?;
+    let (mut message, warnings) = super::messages::body::read(&headers, &body, conversation.is_some())?;
     if conversation.is_some_and(|key| *message.conversation.get_or_insert_with(|| key.clone()) != key) {
         return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
+    }
+    if message.conversation.is_none() {
+        super::messages::misplaced_key::check_request(&uri, &headers)?;
     }
     if message.conversation.is_none() && applied.company.roles[&handle].require_conversation {
         check_current(&control, &applied)?;
         let why = format!("the seat {handle} has `require_conversation`, and the message has no key");
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_argument")
-            .detail([vec![why], warnings.texts()].concat().join("; "))
+            .detail(why)
             .hint("add `conversation` to the JSON body, or `--conversation` to the command"));
     }
     let crate::control::Dependencies { env, plane, local, .. } = control.deps();
-    let may_clash = message.conversation.as_ref().filter(|_| message.id.is_some());
+    let has_own_id = message.id.is_some();
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
+    intake::ids::check_unreserved(&applied.company, &handle, &id).map_err(refused)?;
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
     let skips = crate::inbox::Skips::new(env, plane, local);
+    let conversation = message.conversation.as_ref();
     let stored = Box::pin(async {
-        intake::message(plane, &skips, &handle, message.conversation.as_ref(), &delivery).await?;
-        let Some(key) = may_clash else { return Ok(()) };
-        intake::check_own_id(plane, &handle, key, &delivery.id).await
+        if has_own_id {
+            intake::message_with_id(plane, &skips, &handle, conversation, &delivery).await
+        } else {
+            intake::message(plane, &handle, conversation, &delivery).await
+        }
     });
     let stored = api.0.storing_messages.on(plane).run(env, || plane.is_overloaded(), stored).await?;
     Ok(match stored {

@@ -7,6 +7,7 @@ pub(super) mod body;
 pub(crate) mod conversations;
 pub(crate) mod discard;
 pub(crate) mod log;
+pub(super) mod misplaced_key;
 pub(crate) mod why;
 
 use std::time::Duration;

@@ -5,13 +5,14 @@
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
 
+use coordproto::record::delivery::Delivery;
 use coordproto::record::outcome::Outcome;
 use futures_util::future::{FutureExt, pending};
 
 use crate::observe::activity::Activity;
 use crate::seats::brake::Brakes;
 use crate::support::race::unless;
-use crate::turn::{Attempt, Stop, Turns};
+use crate::turn::{Attempt, Echo, GivenUp, Stop, Turns};
 
 /// What runs the turns of a seat.
 pub(crate) trait Agent {
@@ -21,6 +22,16 @@ pub(crate) trait Agent {
     /// Whether a process has ended during the seat's work, and no turn has ended since.
     fn suspects(&self, _seat: &str) -> bool {
         false
+    }
+
+    /// Why a delivery gets no turn, if it only reports a post of its seat.
+    fn echo(&self, _seat: &str, _delivery: &Delivery) -> Option<Echo> {
+        None
+    }
+
+    /// Lets later turns know of the tool calls of a turn that was given up.
+    async fn remember_given_up(&self, _turn: GivenUp<'_, '_>) -> Result<(), Stop> {
+        Ok(())
     }
 }
 
@@ -35,6 +46,14 @@ pub(crate) struct Agents {
 impl Agent for Agents {
     fn suspects(&self, seat: &str) -> bool {
         self.brakes.suspects(seat)
+    }
+
+    fn echo(&self, seat: &str, delivery: &Delivery) -> Option<Echo> {
+        self.turns.echo(seat, delivery)
+    }
+
+    async fn remember_given_up(&self, turn: GivenUp<'_, '_>) -> Result<(), Stop> {
+        self.turns.remember_given_up(turn).await
     }
 
     async fn attempt(&self, attempt: Attempt<'_, '_, '_>) -> Result<Outcome, Stop> {

@@ -10,6 +10,7 @@ use coordproto::record::journal::{self, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use engine::election;
 use engine::env::Env;
+use engine::slots::table::Row;
 
 use crate::api::messages::{Erased, ErasedWork};
 use crate::mail::channels;
@@ -44,7 +45,9 @@ pub(crate) async fn discard(env: &Env, plane: &Plane, seat: &str, id: &str, by: 
     outcome.end = End::Dropped;
     outcome.at = env.wall();
     // An erasure finds the outcome by its key.
-    outcome.conversation = outcome.conversation.or_else(|| waiting.as_ref()?.record.conversation.clone());
+    if let Some(Row { record, .. }) = &waiting {
+        outcome = outcome.of_delivery(record.conversation.as_ref(), &record.delivery);
+    }
     outcome.set_error(&format!("{by} dropped it"));
     // The outcome goes first: it keeps every later attempt away, also after a replay at this moment.
     on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;

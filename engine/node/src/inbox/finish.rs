@@ -83,7 +83,8 @@ impl Removals {
 
 async fn conclude(plane: &Plane, rows: &[Row<Waiting>], outcome: &Outcome) -> Result<(), Error> {
     let record = rows.iter().map(|Row { record, .. }| async move {
-        super::fate::conclude(plane, &record.seat, &record.delivery.id, outcome).await
+        let outcome = outcome.clone().of_delivery(record.conversation.as_ref(), &record.delivery);
+        super::fate::conclude(plane, &record.seat, &record.delivery.id, &outcome).await
     });
     try_join_all(record).await.map(drop)
 }

@@ -7,22 +7,23 @@ pub(crate) mod body;
 pub(crate) mod conversation;
 pub(crate) mod filter;
 pub(crate) mod form;
+pub(crate) mod ids;
 pub(crate) mod proof;
 mod senders;
 #[cfg(test)]
 mod tests;
 pub(crate) mod thread;
 
-use coordproto::answer::{BadArgument, Error};
+use coordproto::answer::Error;
 use coordproto::company::Scheme;
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::{Announcement, Delivery, Full};
-use coordproto::record::outcome::End;
 use engine::env::Env;
 use engine::slots::inbox::Offered;
 use hyper::HeaderMap;
 
 use self::body::{BadBody, Body};
+use self::ids::IdOwner;
 use self::senders::Read;
 use super::skips::skipped;
 use super::{HOOKS, Skips, announce, subject};
@@ -46,6 +47,8 @@ pub(crate) enum Refusal {
     Signature(String),
     #[error(transparent)]
     Body(#[from] BadBody),
+    #[error("this id belongs to a message with another text or another conversation")]
+    IdReused,
     #[error("{0}")]
     Full(Full),
     #[error(transparent)]
@@ -58,7 +61,7 @@ impl Refusal {
         let reason = match self {
             Refusal::Header(_) => "header",
             Refusal::Signature(_) => "signature",
-            Refusal::Body(_) | Refusal::Store(Error::BadArgument(_)) => "body",
+            Refusal::Body(_) | Refusal::IdReused | Refusal::Store(Error::BadArgument(_)) => "body",
             Refusal::Full(_) => "full",
             Refusal::Store(Error::Unknown(_)) => "unavailable",
         };
@@ -82,38 +85,61 @@ pub(crate) enum Received {
     Challenge(String),
 }
 
-/// Puts an operator's message into a seat's inbox, and wakes the seat.
+/// Puts an operator's message into a seat's inbox, and wakes the seat. The node has drawn its id.
 pub(crate) async fn message(
+    plane: &Plane,
+    seat: &str,
+    conversation: Option<&ConversationKey>,
+    delivery: &Delivery,
+) -> Result<(), Refusal> {
+    offer(plane, seat, conversation, delivery).await.map(drop).inspect_err(Refusal::count)
+}
+
+/// As [`message`], with an id that its sender chose. A repeat has no effect, and another message with that id is refused.
+pub(crate) async fn message_with_id(
     plane: &Plane,
     skips: &Skips,
     seat: &str,
     conversation: Option<&ConversationKey>,
     delivery: &Delivery,
 ) -> Result<(), Refusal> {
-    channels::check_id(plane, &delivery.id).await.map_err(Refusal::Store).inspect_err(Refusal::count)?;
-    let offered = on!(plane, store => store.inbox().offer(seat, conversation, delivery).await);
-    let announcement = stored(offered).inspect_err(Refusal::count)?;
-    let is_new = announcement.is_some();
-    announce(plane, &subject(seat), announcement).await;
-    if !is_new {
-        skips.record(vec![skipped(seat, delivery, SkipReason::Waiting)]).await;
-    }
-    Ok(())
+    let id = &delivery.id;
+    let is_other = |owner: Option<IdOwner>| owner.is_some_and(|owner| owner.differs_from(conversation, delivery));
+    let accepted = async {
+        channels::check_id(plane, id).await?;
+        // A dead letter keeps no message with its id from a turn, so this check cannot follow the write.
+        if is_other(ids::dead_owner(plane, seat, id).await?) {
+            return Err(Refusal::IdReused);
+        }
+        // Of two messages that arrive together, the write decides which one has the id.
+        if !offer(plane, seat, conversation, delivery).await? {
+            if is_other(ids::owner(plane, seat, id).await?) {
+                return Err(Refusal::IdReused);
+            }
+            skips.record(vec![skipped(seat, delivery, SkipReason::Waiting)]).await;
+        } else if is_other(ids::ended_owner(plane, seat, id).await?) {
+            // The seat would remove it too, unless it stays paused until the outcome has expired.
+            if let Some(refused) = on!(plane, store => store.inbox().delivery(seat, id).await)? {
+                on!(plane, store => store.inbox().remove(&refused).await)?;
+            }
+            return Err(Refusal::IdReused);
+        }
+        Ok(())
+    };
+    accepted.await.inspect_err(Refusal::count)
 }
 
-/// Refuses a stored message whose id belongs to another conversation. It gets no turn, and its id leads to the other's reply.
-pub(crate) async fn check_own_id(plane: &Plane, seat: &str, key: &ConversationKey, id: &str) -> Result<(), Refusal> {
-    if id.strip_prefix(key.as_str()).is_some_and(|rest| rest.starts_with(':')) {
-        return Ok(());
-    }
-    // A delivery leaves the inbox after its outcome is stored, so this order finds it.
-    let waiting = on!(plane, store => store.inbox().delivery(seat, id).await)?.map(|letter| letter.record.conversation);
-    let ended =
-        on!(plane, store => store.ledger().outcome(seat, id).await)?.filter(|outcome| outcome.end != End::Dropped);
-    if waiting.into_iter().chain(ended.map(|outcome| outcome.conversation)).all(|first| first.as_ref() == Some(key)) {
-        return Ok(());
-    }
-    Err(Error::from(BadArgument::new("id", id, "a message outside this conversation has this id")).into())
+/// Stores and announces a message. Returns whether its id is new in the inbox.
+async fn offer(
+    plane: &Plane,
+    seat: &str,
+    conversation: Option<&ConversationKey>,
+    delivery: &Delivery,
+) -> Result<bool, Refusal> {
+    let announcement = stored(on!(plane, store => store.inbox().offer(seat, conversation, delivery).await))?;
+    let is_new = announcement.is_some();
+    announce(plane, &subject(seat), announcement).await;
+    Ok(is_new)
 }
 
 /// Stores a webhook until it is verified, or answers its challenge.

@@ -27,7 +27,7 @@ use crate::api::payload::SkipReason;
 use crate::mail::channels;
 use crate::plane::on;
 use crate::support::race::unless;
-use crate::turn::{Attempt, Journal, Pace, Place, Spent, Stop};
+use crate::turn::{Attempt, Echo, GivenUp, Journal, Pace, Place, Spent, Stop};
 
 /// What a lane keeps between its attempts.
 #[derive(Default)]
@@ -119,12 +119,20 @@ impl LaneRun<'_> {
         let Some(first) = rows.first().map(|row| &row.record.delivery) else { return Ok(Next::Read) };
         self.is_last &= rows.len() == given && self.journal.turn().is_none();
 
-        // 3. Give up what would fail again, and drop an ask that no open channel allows.
+        // 3. Give up what would fail again, and drop an ask that no open channel allows, or the seat's own post.
         if let Some(error) = self.verdict(&first.id).await? {
+            let deliveries = &Vec::from_iter(rows.iter().map(|row| row.record.delivery.clone()));
+            let conversation = self.report.lane.as_ref();
+            let turn = GivenUp { seat: held.seat, conversation, deliveries, journal: &self.journal };
+            Box::pin(agent.remember_given_up(turn)).await?;
             return self.give_up(&rows, &error).await.map(|()| Next::Read);
         }
         if let Some(why) = Box::pin(channels::refusal(&held.shared.plane, held.seat.handle(), first)).await? {
-            return Box::pin(self.refuse(rows, why)).await.map(|()| Next::Read);
+            tracing::warn!(seat = held.seat.handle(), id = first.id, why, "ask_dropped");
+            return Box::pin(self.refuse(rows, why, SkipReason::NoChannel)).await.map(|()| Next::Read);
+        }
+        if Box::pin(self.end_echo(agent, &rows)).await? {
+            return Ok(Next::Read);
         }
         self.turn(agent, rows, place).await
     }
@@ -201,10 +209,9 @@ impl LaneRun<'_> {
         }
         let (deliveries, revisions): (Vec<_>, Vec<_>) =
             rows.into_iter().map(|row| (row.record.delivery, row.revision)).unzip();
-        let mut outcome = self.counted_attempt(agent, &deliveries, &pace).await?;
+        let outcome = self.counted_attempt(agent, &deliveries, &pace).await?;
 
         // 5. Store the outcome, and remove the deliveries.
-        outcome.conversation.clone_from(&self.report.lane);
         let row =
             |(delivery, revision)| Row { record: Waiting::new(seat, self.report.lane.as_ref(), delivery), revision };
         let rows = deliveries.into_iter().zip(revisions).map(row).collect();
@@ -332,14 +339,36 @@ impl LaneRun<'_> {
         self.journal.park().await
     }
 
-    /// Ends an ask without a turn.
-    async fn refuse(&mut self, rows: Vec<Row<Waiting>>, why: &str) -> Result<(), Stop> {
-        tracing::warn!(seat = self.held.seat.handle(), id = rows[0].record.delivery.id, why, "ask_dropped");
+    /// Ends the first of a new turn's deliveries that only reports a post of the seat. Returns whether there was one.
+    async fn end_echo(&mut self, agent: &impl Agent, rows: &[Row<Waiting>]) -> Result<bool, Stop> {
+        if self.journal.turn().is_some() {
+            return Ok(false);
+        }
+        let seat = self.held.seat.handle();
+        for row in rows {
+            match agent.echo(seat, &row.record.delivery) {
+                None => continue,
+                Some(Echo::OwnComment) => {
+                    self.refuse(vec![row.clone()], "it reports the agent's own comment", SkipReason::Filtered).await?;
+                }
+                // Only the texts suggest a loop, so an operator can still replay the delivery.
+                Some(Echo::Loop) => {
+                    let error = "the agent keeps answering its own posts, so the node ended that loop";
+                    self.give_up(std::slice::from_ref(row), error).await?;
+                }
+            }
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Ends deliveries without a turn.
+    async fn refuse(&mut self, rows: Vec<Row<Waiting>>, why: &str, reason: SkipReason) -> Result<(), Stop> {
         let mut outcome = self.journal.outcome(End::Dropped, self.held.shared.env.wall());
         outcome.set_error(why);
         let refused: Vec<Waiting> = rows.iter().map(|row| row.record.clone()).collect();
         let closed = self.finish(rows, outcome, false).await;
-        self.skip(&refused, SkipReason::NoChannel).await;
+        self.skip(&refused, reason).await;
         closed
     }
 }

@@ -3,6 +3,7 @@
 mod arrivals;
 mod conversations;
 mod expiry;
+mod ids;
 mod lanes;
 mod outcomes;
 mod retirement;

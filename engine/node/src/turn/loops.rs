@@ -1,42 +1,87 @@
-//! Raises the fault `webhook_loop` when a seat keeps answering webhooks that carry its own posts.
+//! Recognises the webhooks that only report a seat's own posts, so that the seat does not answer itself without end.
 //!
-//! It compares texts, because by their times a loop and a busy sender look alike. It sends no request. Tests: in this file.
+//! It compares texts, because by their times a loop and a busy sender look alike. It sends no request. Tests: in this file,
+//! and `turn/tests/loops.rs`.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::fault::Kind;
 use coordproto::record::delivery::Delivery;
-use engine::env::Env;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use super::history::words;
 use crate::observe::faults::Faults;
 
-/// How many answers to its own posts in a row make a loop.
+/// How many of its own posts in a row come back to a seat before that is a loop.
 const LOOP_DEPTH: u32 = 5;
 
-/// How long a post is remembered, and how long the fault outlasts the loop.
+/// How soon after a post its webhook arrives, and how long the fault outlasts a loop.
 const LOOP_WINDOW: Duration = Duration::from_secs(5 * 60);
 
 /// How many posts the node remembers.
 const REMEMBERED_POSTS: usize = 4096;
 
-/// How many characters of a post are compared. A tool may append a signature.
+/// How many texts of its turn's webhooks a post remembers.
+const REMEMBERED_HEARD: usize = 256;
+
+/// How many characters of a post are compared for a loop. A tool may append a signature.
 const COMPARED_CHARS: usize = 64;
+
+/// A person may write a shorter comment, such as "Thank you", with the same words as the agent.
+const DISTINCTIVE_CHARS: usize = 32;
 
 /// How the names of fields with a post end. Other fields, such as ids and titles, return in ordinary webhooks too.
 const POST_FIELDS: [&str; 6] = ["body", "text", "note", "comment", "message", "content"];
 
+/// Where GitHub, GitLab and Jira name the author of an event, and where they put a comment.
+const AUTHORS: [&str; 3] = ["/sender/login", "/user/username", "/comment/author/accountId"];
+const COMMENTS: [&str; 3] = ["/comment/body", "/review/body", "/object_attributes/note"];
+
+/// The actions by which GitHub reports a text. Its other events only carry one, such as the body of a labelled issue.
+const WRITING_ACTIONS: [&str; 4] = ["created", "edited", "opened", "submitted"];
+
+/// Why a webhook needs no turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Echo {
+    /// It reports a comment that the seat has just written, word for word.
+    OwnComment,
+    /// It carries a post of the seat and no new text, as did the webhooks that led to that post.
+    Loop,
+}
+
+/// The digests of a text, without its white space.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Text {
+    start: u64,
+    /// Only a distinctive text has one.
+    whole: Option<u64>,
+}
+
 /// A text that an agent wrote, and gave to a tool.
 struct Post {
-    digest: u64,
-    turn: u64,
-    /// How many answers to own posts led to it.
-    depth: u32,
+    seat: u64,
+    text: Text,
     at: Timestamp,
+    /// The starts of the texts in its turn's webhooks. The webhook that reports the post may repeat them.
+    heard: Arc<BTreeSet<u64>>,
+    /// The echo that its turn answered.
+    cause: Option<Report>,
+    /// The webhook that has reported it. A later one with the same text is someone else's.
+    report: Option<Report>,
+}
+
+/// A webhook that reports a post.
+#[derive(Clone, Copy)]
+struct Report {
+    delivery: u64,
+    author: Option<u64>,
+    /// How many posts in a row have come back from this author, with this one.
+    depth: u32,
 }
 
 /// The recent posts of this node's seats.
@@ -46,50 +91,107 @@ pub(crate) struct Loops {
 }
 
 impl Loops {
-    /// Notes a tool call of the turn with these deliveries, before the call is made.
-    pub(crate) fn note_call(&self, env: &Env, faults: &Faults, seat: &str, deliveries: &[Delivery], arguments: &str) {
-        let Some(integration) = self.looping(seat, deliveries, arguments, env.wall()) else { return };
-        let detail = format!("the seat {seat} answers its own posts. Add their author to the integration's `ignore`");
-        faults.raise_for(LOOP_WINDOW, Kind::WebhookLoop, integration, detail);
-    }
-
-    /// Remembers the posts of a call. Returns the integration whose loop the call continues.
-    fn looping<'a>(&self, seat: &str, deliveries: &'a [Delivery], arguments: &str, now: Timestamp) -> Option<&'a str> {
-        let webhooks = deliveries.iter().filter_map(|one| Some((one.from.strip_prefix("webhook:")?, one)));
-        let turn = digest(&webhooks.clone().next()?.1.id);
-        let written = Some(posts_in(seat, arguments)).filter(|written| !written.is_empty())?;
-        let mut heard = BTreeMap::new();
-        for (integration, Delivery { text, .. }) in webhooks {
-            let found = posts_in(seat, super::history::words::split(text).1);
-            heard.extend(found.into_iter().map(|digest| (digest, integration)));
+    /// Remembers the posts in a tool call of the turn with these deliveries, before the call is made.
+    pub(crate) fn note_call(&self, seat: &str, deliveries: &[Delivery], arguments: &str, now: Timestamp) {
+        let written = texts_in(&serde_json::from_str(arguments).unwrap_or_default());
+        if written.is_empty() {
+            return;
         }
+        let webhooks = Vec::from_iter(deliveries.iter().filter(|one| one.from.starts_with("webhook:")));
+        let heard = BTreeSet::from_iter(webhooks.iter().flat_map(|one| texts_in(&body_of(one))).map(|text| text.start));
+        let remembered = Arc::new(BTreeSet::from_iter(heard.iter().copied().take(REMEMBERED_HEARD)));
+        let ids = BTreeSet::from_iter(webhooks.iter().map(|one| digest(&one.id)));
+        let seat = digest(&seat);
+
         let mut posts = self.posts.lock();
-        posts.retain(|post| now.duration_since(post.at).unsigned_abs() < LOOP_WINDOW);
-        let echoes = posts.iter().filter(|post| post.turn != turn);
-        let echo = echoes.filter_map(|post| Some((post.depth + 1, *heard.get(&post.digest)?))).max();
-        // A text that the agent only passes on is its sender's, who may repeat it.
-        let is_own = |digest: &u64| !heard.contains_key(digest) || posts.iter().any(|post| post.digest == *digest);
-        let own = Vec::from_iter(written.into_iter().filter(is_own));
-        let depth = echo.map_or(0, |(depth, _)| depth);
-        posts.extend(own.into_iter().map(|digest| Post { digest, turn, depth, at: now }));
+        let is_echoed = |post: &&Post| post.seat == seat && post.report.is_some_and(|it| ids.contains(&it.delivery));
+        let cause = posts.iter().filter(is_echoed).filter_map(|post| post.report).max_by_key(|report| report.depth);
+        let echoed = BTreeSet::from_iter(posts.iter().filter(is_echoed).map(|post| post.text.start));
+        for text in written {
+            // A text that the agent only passes on is its sender's, who may repeat it.
+            if !heard.contains(&text.start) || echoed.contains(&text.start) {
+                posts.push_back(Post { seat, text, at: now, heard: remembered.clone(), cause, report: None });
+            }
+        }
         let excess = posts.len().saturating_sub(REMEMBERED_POSTS);
         posts.drain(..excess);
-        echo.filter(|_| depth >= LOOP_DEPTH).map(|(_, integration)| integration)
+    }
+
+    /// Notes which post a webhook reports, and says whether it needs no turn. A second call gives the same answer.
+    pub(crate) fn judge(&self, seat: &str, webhook: &Delivery) -> Option<Echo> {
+        let seat = digest(&seat);
+        let delivery = digest(&webhook.id);
+        let may_be_reported = |post: &Post| {
+            post.seat == seat
+                && post.report.is_none_or(|report| report.delivery == delivery)
+                && webhook.at.duration_since(post.at).unsigned_abs() < LOOP_WINDOW
+        };
+        if !self.posts.lock().iter().any(may_be_reported) {
+            return None;
+        }
+        let body = body_of(webhook);
+        let text_at = |pointers: [&str; 3]| pointers.iter().find_map(|pointer| body.pointer(pointer)?.as_str());
+        let author = text_at(AUTHORS).map(|author| digest(&author));
+        if author.is_some() && body["action"].as_str().is_some_and(|action| !WRITING_ACTIONS.contains(&action)) {
+            return None;
+        }
+        let comment = author.and(text_at(COMMENTS)).and_then(Text::of).and_then(|text| text.whole);
+        let carried = BTreeSet::from_iter(texts_in(&body).into_iter().map(|text| text.start));
+
+        let mut posts = self.posts.lock();
+        let own = BTreeSet::from_iter(posts.iter().filter(|post| post.seat == seat).map(|post| post.text.start));
+        let is_comment = |post: &Post| comment.is_some() && post.text.whole == comment;
+        // A customer's message may come with the earlier posts of its thread.
+        let is_only_news = |post: &Post| {
+            carried.contains(&post.text.start) && carried.iter().all(|it| own.contains(it) || post.heard.contains(it))
+        };
+        let reported =
+            posts.iter_mut().filter(|post| may_be_reported(post) && (is_comment(post) || is_only_news(post)));
+        let post = reported.max_by_key(|post| (post.report.is_some(), is_comment(post)))?;
+        let depth = 1 + post.cause.filter(|cause| cause.author == author).map_or(0, |cause| cause.depth);
+        post.report = Some(Report { delivery, author, depth });
+        if is_comment(post) { Some(Echo::OwnComment) } else { (depth >= LOOP_DEPTH).then_some(Echo::Loop) }
+    }
+
+    /// Forgets the post that a webhook reports. The webhook then counts as an ordinary one.
+    pub(crate) fn forget_echo(&self, seat: &str, webhook: &Delivery) {
+        let seat = digest(&seat);
+        let delivery = digest(&webhook.id);
+        self.posts.lock().retain(|post| post.seat != seat || post.report.is_none_or(|it| it.delivery != delivery));
     }
 }
 
-/// The digests of the posts in a JSON text.
-fn posts_in(seat: &str, json: &str) -> BTreeSet<u64> {
-    let whole: Value = serde_json::from_str(json).unwrap_or_default();
+/// Raises the fault `webhook_loop` for an integration.
+pub(super) fn raise_fault(faults: &Faults, seat: &str, integration: &str) {
+    let detail = format!("the seat {seat} has answered its own posts. Add their author to the integration's `ignore`");
+    faults.raise_for(LOOP_WINDOW, Kind::WebhookLoop, integration, detail);
+}
+
+impl Text {
+    /// `None` for an empty text.
+    fn of(text: &str) -> Option<Text> {
+        let letters = String::from_iter(text.split_whitespace());
+        let start = String::from_iter(letters.chars().take(COMPARED_CHARS));
+        let whole = (start.chars().count() >= DISTINCTIVE_CHARS).then(|| digest(&letters));
+        (!start.is_empty()).then(|| Text { start: digest(&start), whole })
+    }
+}
+
+/// Null for a body that is not JSON.
+fn body_of(webhook: &Delivery) -> Value {
+    serde_json::from_str(words::split(&webhook.text).1).unwrap_or_default()
+}
+
+/// The texts in the fields that may have a post.
+fn texts_in(whole: &Value) -> BTreeSet<Text> {
     let mut found = BTreeSet::new();
-    let mut open = vec![("", &whole)];
+    let mut open = vec![("", whole)];
     while let Some((name, value)) = open.pop() {
         match value {
             Value::Object(fields) => open.extend(fields.iter().map(|(name, value)| (name.as_str(), value))),
             Value::Array(items) => open.extend(items.iter().map(|item| (name, item))),
             Value::String(text) if POST_FIELDS.iter().any(|end| name.to_ascii_lowercase().ends_with(end)) => {
-                let start: String = text.split_whitespace().flat_map(str::chars).take(COMPARED_CHARS).collect();
-                found.extend((!start.is_empty()).then(|| digest(&(seat, start))));
+                found.extend(Text::of(text));
             }
             _ => {}
         }
@@ -109,44 +211,80 @@ mod tests {
 
     use super::*;
 
-    /// Runs a turn for each comment, which posts its reply twice.
-    fn answer(env: &Env, turns: u32, comment_and_reply: impl Fn(u32) -> [String; 2]) -> (Loops, Faults) {
-        let (loops, faults) = (Loops::default(), Faults::new(env.clone()));
-        for turn in 0..turns {
-            let [comment, reply] = comment_and_reply(turn);
-            let text = format!("Event: issue_comment\n{}", json!({"repo": "shop", "comment": {"body": comment}}));
-            let webhook = [Delivery { id: turn.to_string(), from: "webhook:code".into(), text, at: env.wall() }];
-            for _ in 0..2 {
-                loops.note_call(env, &faults, "ada", &webhook, &json!({"repo": "shop", "body": reply}).to_string());
-            }
-        }
-        (loops, faults)
+    /// The webhook of a turn, and the reply that the agent posts.
+    type Script = fn(u32) -> (Value, String);
+
+    fn comment(author: &str, text: &str) -> Value {
+        json!({"action": "created", "sender": {"login": author}, "issue": {"body": "Help"}, "comment": {"body": text}})
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn seat_that_answers_its_own_posts_has_the_fault_until_it_stops() {
-        let env = Env::seeded(1);
-        let changing: fn(u32) -> [String; 2] = |turn| [turn, turn + 1].map(|number| format!("Reply {number}"));
-        for texts in [changing, |turn| [if turn == 0 { "Help" } else { "Thanks" }, "Thanks"].map(String::from)] {
-            assert_eq!(answer(&env, LOOP_DEPTH, texts).1.all(), []);
-            let (_loops, faults) = answer(&env, LOOP_DEPTH + 1, texts);
-            assert!(matches!(&faults.all()[..], [only] if only.kind == Kind::WebhookLoop && only.subject == "code"));
-            env.sleep(LOOP_WINDOW + Duration::from_secs(1)).await;
-            assert_eq!(faults.all(), []);
-        }
+    fn long(turn: u32) -> String {
+        format!("Reply {turn}: the build fails because the disk of its runner is full, so please free some space.")
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn busy_sender_raises_no_fault() {
-        let ordinary: [fn(u32) -> [String; 2]; 4] = [
-            |turn| [format!("Question {turn}"), "Thanks".into()],
-            |_| ["The disk is full"; 2].map(String::from),
-            |turn| [format!("> Reply {turn}\nWhy?"), format!("Reply {}", turn + 1)],
-            // The agent answers each of its posts once.
-            |turn| [format!("Post {turn}"), format!("Post {}", turn + 1 + turn % 2 * 1000)],
+    /// The first of a hundred webhooks that gets no turn.
+    fn first_echo(script: Script) -> Option<(u32, Echo)> {
+        let loops = Loops::default();
+        let at = Timestamp::UNIX_EPOCH;
+        (0..100).find_map(|turn| {
+            let (body, reply) = script(turn);
+            let text = format!("Event: issue_comment\n{body}");
+            let webhook = Delivery { id: turn.to_string(), from: "webhook:code".into(), text, at };
+            assert_eq!(loops.judge("bob", &webhook), None);
+            let echo = loops.judge("ada", &webhook);
+            assert_eq!(loops.judge("ada", &webhook), echo);
+            loops.note_call("ada", &[webhook], &json!({"repo": "shop", "body": reply}).to_string(), at);
+            Some((turn, echo?))
+        })
+    }
+
+    #[test]
+    fn distinctive_comment_of_the_agent_gets_no_turn() {
+        let senders: [Script; 3] = [
+            |turn| (comment("bot", &long(turn)), long(turn + 1)),
+            |turn| (json!({"user": {"username": "bot"}, "object_attributes": {"note": long(turn)}}), long(turn + 1)),
+            |turn| (json!({"comment": {"author": {"accountId": "7"}, "body": long(turn)}}), long(turn + 1)),
         ];
-        for texts in ordinary {
-            assert_eq!(answer(&Env::seeded(1), 100, texts).1.all(), []);
+        for script in senders {
+            assert_eq!(first_echo(script), Some((1, Echo::OwnComment)));
+        }
+    }
+
+    #[test]
+    fn other_posts_that_keep_coming_back_are_a_loop() {
+        let loops: [Script; 4] = [
+            |turn| (comment("bot", &format!("Reply {turn}")), format!("Reply {}", turn + 1)),
+            |turn| (comment("bot", if turn == 0 { "Help" } else { "Thanks" }), "Thanks".into()),
+            |turn| (comment("bot", &format!("{} -- sent by a tool", long(turn))), long(turn + 1)),
+            |turn| (json!({"text": long(turn)}), long(turn + 1)),
+        ];
+        for script in loops {
+            assert_eq!(first_echo(script), Some((LOOP_DEPTH, Echo::Loop)));
+        }
+    }
+
+    #[test]
+    fn busy_sender_gets_every_turn() {
+        let ordinary: [Script; 8] = [
+            |turn| (comment("eve", &format!("Question {turn}")), "Thanks".into()),
+            |_| (comment("monitor", &long(0)), long(0)),
+            |turn| (comment("eve", &format!("> {}\nWhy?", long(turn))), long(turn + 1)),
+            // The agent answers each of its posts once.
+            |turn| (comment("bot", &format!("Post {turn}")), format!("Post {}", turn + 1 + turn % 2 * 1000)),
+            // Many people write what the agent writes.
+            |turn| (comment(&format!("user{turn}"), if turn == 0 { "Help" } else { "Thanks" }), "Thanks".into()),
+            // A help desk sends the last reply with each message.
+            |turn| (json!({"text": format!("Question {turn}"), "last_message": long(turn)}), long(turn + 1)),
+            // The agent rewrites a description after each push.
+            |turn| {
+                let push = json!({"action": "synchronize", "sender": {"login": "eve"}, "pull": {"body": long(turn)}});
+                (push, long(turn + 1))
+            },
+            // A job's result comes with its order, and the agent then only reports it.
+            |turn| (json!({"message": long(turn), "result": turn}), long(turn + 1 + turn % 2 * 1000)),
+        ];
+        for (nth, script) in ordinary.into_iter().enumerate() {
+            assert_eq!(first_echo(script), None, "{nth}");
         }
     }
 }

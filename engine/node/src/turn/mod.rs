@@ -6,6 +6,7 @@
 mod budget;
 mod client;
 mod cooling;
+mod given_up;
 mod history;
 mod journal;
 mod loops;
@@ -40,8 +41,10 @@ use tokio::sync::Semaphore;
 pub(crate) use self::budget::shows_room;
 use self::client::Client;
 use self::cooling::Cooling;
+pub(crate) use self::given_up::GivenUp;
 use self::history::Histories;
 pub(crate) use self::journal::{Journal, SharedHead};
+pub(crate) use self::loops::Echo;
 use self::loops::Loops;
 pub(crate) use self::pace::{Mark, Pace};
 pub(crate) use self::places::{Place, Places};
@@ -199,6 +202,29 @@ impl Turns {
     pub(crate) fn keys_cooling(&self) -> usize {
         let keys = self.0.options.runtime.current().map(|applied| client::credentials(&applied));
         keys.iter().flatten().filter(|key| self.0.providers.cooling.has(key)).count()
+    }
+
+    /// Why a delivery gets no turn, if it only reports a post of its seat.
+    pub(crate) fn echo(&self, seat: &str, delivery: &Delivery) -> Option<Echo> {
+        let Shared { options, loops, faults, .. } = &*self.0;
+        let name = delivery.from.strip_prefix("webhook:")?;
+        let echo = loops.judge(seat, delivery)?;
+        if echo == Echo::Loop {
+            loops::raise_fault(faults, seat, name);
+        }
+        if options.runtime.current()?.company.integrations.get(name).is_some_and(|it| it.own_posts) {
+            return None;
+        }
+        if echo == Echo::Loop {
+            // An operator's replay of the dead letter gets its turn.
+            loops.forget_echo(seat, delivery);
+        }
+        Some(echo)
+    }
+
+    /// Lets later turns know of the tool calls of a turn that was given up.
+    pub(crate) async fn remember_given_up(&self, turn: GivenUp<'_, '_>) -> Result<(), Stop> {
+        given_up::remember(&self.0, turn).await
     }
 
     /// One attempt at a turn, from where its journal stands.

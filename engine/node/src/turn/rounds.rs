@@ -6,7 +6,7 @@
 use std::borrow::Cow;
 
 use coordproto::chat::Call;
-use coordproto::company::Company;
+use coordproto::company::{Company, Role};
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Delivery;
 use coordproto::record::history::{BYTES_MAX, Exchange, History, PastCall, without_middle};
@@ -46,8 +46,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     let caps = Caps { org: company.budget, seat: role.budget };
     let began = env.now();
     let mut past = shared.histories.take(env, plane, seat, conversation).await?;
-    // In the shared history, the results for one sender would reach the turns of all others.
-    let keeps_calls = role.remember_calls != Some(false) && (conversation.is_some() || role.remember_shared_calls);
+    let keeps_calls = keeps_calls(role, conversation);
     if !keeps_calls {
         past.record.calls.clear();
     }
@@ -147,7 +146,7 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
                     let asker = Asker { env, plane, company, seat: handle, deliveries, conversation };
                     Box::pin(ask_seat(seat, &asker, journal, &call)).await?
                 } else {
-                    shared.loops.note_call(env, &shared.faults, handle, deliveries, &call.arguments);
+                    shared.loops.note_call(handle, deliveries, &call.arguments, env.wall());
                     call_once(seat, conversation, &tools, journal, &call).await?
                 };
                 journal.add(entry).await?;
@@ -158,6 +157,11 @@ pub(super) async fn run(shared: &Shared, applied: &Applied, attempt: Attempt<'_,
     }
     pace.until_step().await;
     ending.remember(journal).await
+}
+
+/// In the shared history, the results for one sender would reach the turns of all others.
+pub(super) fn keeps_calls(role: &Role, conversation: Option<&ConversationKey>) -> bool {
+    role.remember_calls != Some(false) && (conversation.is_some() || role.remember_shared_calls)
 }
 
 /// Holds the turn back for a server that does not run. An old delivery does not wait for a server that has long been away.
@@ -234,7 +238,7 @@ fn unknown(seat: &Seat, id: &str, call: &Call, cause: &str) -> Entry {
 }
 
 /// What the history keeps beside the reply: the deliveries, and the asks that the turn made.
-fn heard(deliveries: &[Delivery], company: &Company, entries: &[Entry]) -> String {
+pub(super) fn heard(deliveries: &[Delivery], company: &Company, entries: &[Entry]) -> String {
     let asked = ask(deliveries, &company.time_zone, |delivery| {
         let text = words::of(company, delivery).map_or_else(|| without_middle(&delivery.text, BYTES_MAX), Cow::Owned);
         notes::of_sender(delivery, text)
@@ -243,7 +247,7 @@ fn heard(deliveries: &[Delivery], company: &Company, entries: &[Entry]) -> Strin
 }
 
 /// The calls that a turn made, for its history.
-fn calls(entries: &[Entry]) -> Vec<PastCall> {
+pub(super) fn calls(entries: &[Entry]) -> Vec<PastCall> {
     let all = journal::rounds(entries).flat_map(|(at, round)| round.answer.calls.iter().zip(&entries[at + 1..]));
     let past = all.filter_map(|(call, entry)| match entry {
         Entry::Called { result, text } => Some(PastCall::new(&call.name, &call.arguments, *result, text)),

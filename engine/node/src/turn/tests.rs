@@ -12,6 +12,7 @@ mod fences;
 mod held;
 mod journal;
 mod lanes;
+mod loops;
 mod memory;
 mod open_work;
 mod outages;

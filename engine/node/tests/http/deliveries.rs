@@ -111,13 +111,25 @@ async fn seat_that_requires_a_conversation_refuses_a_message_without_a_key() {
         let request = node.request(Method::POST, &format!("/seats/ada/messages{query}"));
         answer(request.header("content-type", "application/x-www-form-urlencoded").body(body))
     };
-    for (body, why) in [("hi", "require_conversation"), (r#"{"text": "5"", "conversation": "t1"}"#, "not valid JSON")] {
+    for (body, why) in [("hi", "require_conversation"), (r#"{"text": "5"", "conversation": "t1"}"#, "is no message")] {
         let (status, refused) = post("", body).await;
         assert!(status == 400 && refused["detail"].to_string().contains(why), "{refused}");
     }
     assert_eq!(node.waiting("ada").await, []);
     assert_eq!(post("", "text=hi&conversation=t1").await.0, 202);
     assert_eq!(post("?conversation=t1", "hi").await.0, 202);
+}
+
+#[tokio::test]
+async fn message_with_the_id_of_another_one_or_of_a_webhook_is_refused() {
+    let node = with_integrations().await;
+    let post = |message: Value| answer(node.request(Method::POST, "/seats/ada/messages").json(&message));
+    assert_eq!(post(json!({"id": "1", "text": "I live at 1 Elm Street."})).await.0, 202);
+    let (status, refused) = post(json!({"id": "1", "text": "Where is my order?"})).await;
+    assert_eq!((status.as_u16(), &refused["error"]), (422, &json!("id_reused")));
+    assert_eq!(post(json!({"id": "hook:i:1", "text": "hi"})).await.0, 400);
+    assert_eq!(post(json!({"id": "hook:other:1", "text": "hi"})).await.0, 202);
+    assert_eq!(node.waiting("ada").await.len(), 2);
 }
 
 /// A node with the integrations `i` and `j` of GitHub and `chat` of Slack. All have the secret `s`. No node verifies.

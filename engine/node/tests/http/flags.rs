@@ -93,10 +93,10 @@ async fn message_that_is_no_json_keeps_its_text() {
     assert_eq!(post("text/plain", utf16("ü")).await.2, "");
     let (event, message) = (r#"{"specversion":"1.0"}"#, r#"{"text":"hi"}"#);
     assert!(post("application/cloudevents+json", event.into()).await.2.contains("the whole body is the text"));
-    assert!(post("application/x-www-form-urlencoded", message.into()).await.2.contains("Send Content-Type"));
+    assert!(post("application/x-www-form-urlencoded", message.into()).await.2.is_empty());
     let (status, detail, _) = post("text/plain", b"M\xfcller".into()).await;
     assert!(status == 400 && detail.contains("column 2"), "{detail}");
-    assert_eq!(texts(&node).await, ["a\r\nb\n", "ü", event, message]);
+    assert_eq!(texts(&node).await, ["a\r\nb\n", "ü", event, "hi"]);
 }
 
 /// `--confirm-within 500ms` would be stored as no time at all.

@@ -44,22 +44,41 @@ async fn message_with_an_unknown_parameter_is_refused_and_not_stored() {
     assert_eq!(node.get("/seats/ada/messages/m1").await.0, 404);
 }
 
-/// `curl -d` and `fetch` choose the first two types, and show no header of the reply.
+/// `curl -d` and `fetch` choose the first two types.
 #[tokio::test]
-async fn message_whose_id_is_lost_has_a_warning_in_the_body() {
+async fn message_with_another_content_type_loses_neither_its_key_nor_its_id() {
     let node = configured().await;
-    let post = |kind: &str, body: &'static str| {
+    let post = |kind: &str, body: String| {
         answer(node.request(Method::POST, "/seats/ada/messages").header("content-type", kind).body(body))
     };
-    let message = r#"{"text": "hi", "id": "m1"}"#;
-    for kind in ["application/x-www-form-urlencoded", "text/plain;charset=UTF-8"] {
-        for body in [message, r#"{"text": "hi", "id": 7}"#] {
-            let (status, reply) = post(kind, body).await;
-            assert!(status == 202 && reply["warnings"].to_string().contains("`id` has no effect"), "{kind}: {reply}");
+    for kind in ["text/plain;charset=UTF-8", "application/octet-stream", "text/json"] {
+        for message in [
+            json!({"text": "I live at 1 Elm Street.", "conversation": "ticket-1"}),
+            json!({"text": "Where do I live?", "conversation": "ticket-2", "id": "m1"}),
+            json!({"text": "hi", "id": "m1"}),
+        ] {
+            let (status, reply) = post(kind, message.to_string()).await;
+            assert!(status == 400 && reply["hint"].to_string().contains("application/json"), "{kind}: {reply}");
         }
-        assert_eq!(post(kind, "hi").await.1.get("warnings"), None);
     }
-    assert_eq!(post("application/json", message).await.1, json!({"id": "m1"}));
+    let form = "application/x-www-form-urlencoded";
+    assert_eq!(post(form, json!({"text": "hi", "id": 7}).to_string()).await.0, 400);
+    assert_eq!(node.store.inbox().waiting("ada", 9).await, Ok(vec![]));
+    for body in [json!({"text": "hi", "id": "m1"}).to_string(), "text=hi&id=m1".to_owned()] {
+        assert_eq!(post(form, body).await.1, json!({"id": "m1"}));
+    }
+}
+
+#[tokio::test]
+async fn message_with_a_key_in_a_place_that_the_node_does_not_read_is_refused() {
+    let node = configured().await;
+    let post = |query: &str| node.request(Method::POST, &format!("/seats/ada/messages?{query}")).body("hi");
+    for request in [post("conversation_id=t1"), post("Conversation=t1"), post("").header("x-conversation-id", "t1")] {
+        let (status, detail, _) = told(request).await;
+        assert!(status == 400 && detail.contains("names a conversation"), "{status} {detail}");
+    }
+    assert_eq!(node.store.inbox().waiting("ada", 9).await, Ok(vec![]));
+    assert_eq!(told(post("conversation=t1").header("x-conversation-id", "7")).await.0, 202);
 }
 
 #[tokio::test]

@@ -39,7 +39,7 @@ pub(super) async fn judge(plane: &Plane, webhooks: &[Verified<'_>], now: Timesta
         let hook = &one.row.record;
         // The claim on a mention covers the retries of both its reports.
         let mention = one.mention.as_ref().map(|mention| hex(&Sha256::digest(mention)));
-        match mention.or_else(|| hook.sender_id.clone()) {
+        match mention.or_else(|| one.scoped_id.clone()).or_else(|| hook.sender_id.clone()) {
             Some(id) => with_id
                 .push(async move { (index, Judged { is_first: by_id(plane, hook, &id, now).await, unnoted: None }) }),
             None => without_id.entry(&hook.integration).or_default().push((index, one)),

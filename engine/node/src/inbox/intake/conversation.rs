@@ -1,16 +1,27 @@
 //! Derives the conversation of a verified webhook from its body.
 //!
-//! Uses the integration's `conversation`. Tests: in this file, and `inbox/tests/conversations.rs`.
+//! Uses the integration's `conversation`, or else its scheme. Tests: in this file, and `inbox/tests/conversations.rs`.
 
-use coordproto::company::{Company, KeySource};
+use coordproto::company::{Company, KeySource, Scheme};
 use coordproto::record::conversation::ConversationKey;
 use coordproto::record::delivery::Hook;
 
+use super::form;
 use super::senders::json_at;
+
+/// The places that may have the channel of a Slack event. A direct message has a channel too.
+const SLACK_CHANNEL: &[&str] = &[
+    "/event/channel",
+    "/event/item/channel",
+    "/event/assistant_thread/channel_id",
+    "/channel/id",
+    "/event/channel_id",
+    "/event/channel/id",
+];
 
 /// For each part of a key, the places that may have it. The first message of a thread has only `ts`.
 const SLACK_THREAD: [&[&str]; 2] = [
-    &["/event/channel", "/event/item/channel", "/event/assistant_thread/channel_id", "/channel/id"],
+    SLACK_CHANNEL,
     &[
         "/event/thread_ts",
         "/event/message/thread_ts",
@@ -28,30 +39,77 @@ const SLACK_THREAD: [&[&str]; 2] = [
 const GITHUB_ISSUE: [&[&str]; 2] =
     [&["/repository/full_name"], &["/issue/number", "/pull_request/number", "/discussion/number"]];
 
-/// The key of a webhook with this text. One that names no conversation gets its own, so that it shares nothing.
+/// The key of a webhook with this text. `None` stands for the seat's shared history.
 pub(crate) fn of(company: &Company, hook: &Hook, text: &str) -> Option<ConversationKey> {
     let name = &hook.integration;
-    Some(match values(company.integrations.get(name)?.conversation.as_ref()?, text) {
-        Some(values) => ConversationKey::derived(name, &values),
-        None => {
-            let id = hook.delivery_id();
-            tracing::info!(integration = name, id, "webhook_without_conversation");
-            ConversationKey::derived(
-                &format!("{name}/alone"),
-                &Vec::from_iter(id.rsplit(':').next().map(str::to_owned)),
-            )
-        }
-    })
+    let integration = company.integrations.get(name)?;
+    let values = match (&integration.conversation, integration.scheme) {
+        (Some(KeySource::Shared), _) => return None,
+        (Some(source), _) => values(source, text),
+        (None, Scheme::Slack) => slack_channel(hook, text).map(|channel| vec![channel]),
+        // A sender of the operator's own may sign in the same way, and lack the service's fields.
+        (None, scheme) => Some(default_values(scheme, hook, text)?),
+    };
+    Some(values.map_or_else(|| alone(hook), |values| ConversationKey::derived(name, &values)))
+}
+
+/// The key of a webhook that should name a conversation and does not, so that it shares nothing.
+fn alone(hook: &Hook) -> ConversationKey {
+    let name = &hook.integration;
+    let id = hook.delivery_id();
+    tracing::info!(integration = name, id, "webhook_without_conversation");
+    ConversationKey::derived(&format!("{name}/alone"), &Vec::from_iter(id.rsplit(':').next().map(str::to_owned)))
 }
 
 fn values(source: &KeySource, body: &str) -> Option<Vec<String>> {
-    let first = |places: &&[&str]| places.iter().find_map(|pointer| at(body, pointer));
     match source {
-        KeySource::SlackThread => SLACK_THREAD.iter().map(first).collect(),
-        KeySource::GithubIssue => GITHUB_ISSUE.iter().map(first).collect(),
+        KeySource::SlackThread => SLACK_THREAD.iter().map(|places| first(body, places)).collect(),
+        KeySource::GithubIssue => GITHUB_ISSUE.iter().map(|places| first(body, places)).collect(),
         KeySource::Pointers(pointers) => pointers.iter().map(|pointer| at(body, pointer)).collect(),
         _ => unreachable!("this build knows every source"),
     }
+}
+
+/// The channel of an event, or of a slash command, which is a form. An event outside any channel belongs to its user.
+fn slack_channel(hook: &Hook, body: &str) -> Option<String> {
+    let of_command = || hook.is_form.then(|| form::fields(&hook.body)?.remove("channel_id")).flatten();
+    first(body, SLACK_CHANNEL).or_else(of_command).or_else(|| first(body, &["/event/user", "/user/id"]))
+}
+
+/// The issue or the customer that an event of a known service is about.
+fn default_values(scheme: Scheme, hook: &Hook, body: &str) -> Option<Vec<String>> {
+    let only = |places| first(body, places).map(|value| vec![value]);
+    match scheme {
+        Scheme::Github => values(&KeySource::GithubIssue, body).or_else(|| only(GITHUB_ISSUE[0])),
+        Scheme::Gitlab => gitlab_values(hook, body),
+        Scheme::Jira => only(&["/issue/key"]),
+        // The object may be the customer itself, or a guest's payment or order.
+        Scheme::Stripe => only(&["/data/object/customer", "/data/object/id"]),
+        Scheme::Shopify => only(&["/customer/id", "/id"]),
+        _ => None,
+    }
+}
+
+/// The project, and the issue or merge request. GitLab numbers those two kinds apart.
+fn gitlab_values(hook: &Hook, body: &str) -> Option<Vec<String>> {
+    let mut values = vec![at(body, "/project/path_with_namespace")?];
+    let own_kind = at(body, "/object_kind").map(|kind| kind.replace("work_item", "issue"));
+    for kind in ["issue", "merge_request"] {
+        let is_own = own_kind.as_deref() == Some(kind);
+        let object = if is_own { "object_attributes" } else { kind };
+        if let Some(number) = at(body, &format!("/{object}/iid")) {
+            values.extend([kind.to_owned(), number]);
+        }
+    }
+    // An internal note is hidden from some readers of its issue.
+    if hook.event.as_deref().is_some_and(|event| event.starts_with("Confidential")) {
+        values.push("confidential".to_owned());
+    }
+    Some(values)
+}
+
+fn first(body: &str, places: &[&str]) -> Option<String> {
+    places.iter().find_map(|pointer| at(body, pointer))
 }
 
 /// The text or number at a JSON pointer. A number keeps its digits, because rounding would join two ids. So
@@ -94,6 +152,48 @@ mod tests {
             let body = json!({"repository": {"full_name": "acme/shop"}, kind: {"number": 7}});
             assert_eq!(values(&KeySource::GithubIssue, &format!("{body:#}")).unwrap(), ["acme/shop", "7"]);
         }
+    }
+
+    #[test]
+    fn event_of_a_known_service_has_the_key_of_its_channel_issue_or_customer() {
+        let repository = json!({"full_name": "a/b"});
+        let project = json!({"path_with_namespace": "a/b"});
+        let seven = json!({"iid": 7, "number": 7});
+        let gitlab = |kind: &str, object: &str| json!({"project": project, "object_kind": kind, object: seven});
+        for (scheme, event, body, key) in [
+            ("slack", "", json!({"event": {"channel": "D1", "user": "U1", "ts": "1.1"}}), Some("i:D1")),
+            ("slack", "", json!({"event": {"item": {"channel": "C1"}, "user": "U1"}}), Some("i:C1")),
+            ("slack", "", json!({"type": "view_submission", "user": {"id": "U1"}}), Some("i:U1")),
+            ("slack", "", json!({}), Some("i/alone:hook-1")),
+            ("github", "", json!({"repository": repository, "issue": seven}), Some("i:a/b:7")),
+            ("github", "", json!({"repository": repository}), Some("i:a/b")),
+            ("github", "", json!({"text": "The build failed."}), None),
+            ("gitlab", "", gitlab("issue", "object_attributes"), Some("i:a/b:issue:7")),
+            ("gitlab", "", gitlab("note", "issue"), Some("i:a/b:issue:7")),
+            ("gitlab", "Confidential Note Hook", gitlab("note", "issue"), Some("i:a/b:issue:7:confidential")),
+            ("gitlab", "", gitlab("note", "merge_request"), Some("i:a/b:merge_request:7")),
+            ("gitlab", "", gitlab("pipeline", "object_attributes"), Some("i:a/b")),
+            ("jira", "", json!({"issue": {"key": "HELP-7"}}), Some("i:HELP-7")),
+            ("stripe", "", json!({"data": {"object": {"id": "ch_1", "customer": "cus_1"}}}), Some("i:cus_1")),
+            ("stripe", "", json!({"data": {"object": {"id": "ch_1", "customer": null}}}), Some("i:ch_1")),
+            ("shopify", "", json!({"id": 1, "customer": {"id": 2}}), Some("i:2")),
+            ("standard_webhooks", "", json!({"id": 1}), None),
+        ] {
+            let event = Some(event.to_owned());
+            let hook = Hook { integration: "i".into(), id: "hook-1".into(), event, ..Hook::default() };
+            let integration = json!({"seat": "ada", "signing_secret": "s", "scheme": scheme});
+            let mut document = json!({"name": "acme", "roles": {"ada": {}}, "integrations": {"i": integration}});
+            let found = of(&Company::adopt(&document).unwrap(), &hook, &body.to_string());
+            assert_eq!(found.as_ref().map(ConversationKey::as_str), key, "{scheme}: {body}");
+            document["integrations"]["i"]["conversation"] = "shared".into();
+            assert_eq!(of(&Company::adopt(&document).unwrap(), &hook, &body.to_string()), None);
+        }
+    }
+
+    #[test]
+    fn slash_command_belongs_to_its_channel() {
+        let hook = Hook { is_form: true, body: "channel_id=D1&text=hi".into(), ..Hook::default() };
+        assert_eq!(slack_channel(&hook, "channel_id=D1\ntext=hi").as_deref(), Some("D1"));
     }
 
     /// `Müller` and `Möller` in Latin-1 both read as this.

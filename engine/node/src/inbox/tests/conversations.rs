@@ -51,3 +51,17 @@ async fn webhooks_of_one_issue_share_a_turn_and_one_without_an_issue_shares_none
     }
     assert_eq!(door.handled().await, [0, 1, 3, 2, 4].map(|nth| bodies[nth].clone()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn direct_messages_of_two_people_in_slack_share_no_turn_and_no_history() {
+    let door = Door::new().await;
+    for (id, user, channel) in [("Ev1", "U1", "D1"), ("Ev2", "U2", "D2"), ("Ev3", "U1", "D1")] {
+        let event = json!({"type": "message", "channel_type": "im", "channel": channel, "user": user, "ts": id});
+        door.slack("chat", &json!({"event_id": id, "event": event})).await;
+    }
+    assert_eq!(door.handled().await.len(), 3);
+    for (id, key) in [("hook:chat:Ev1", "chat:D1"), ("hook:chat:Ev2", "chat:D2"), ("hook:chat:Ev3", "chat:D1")] {
+        let outcome = on!(&door.fleet.plane, store => store.ledger().outcome("ada", id).await).unwrap().unwrap();
+        assert_eq!(outcome.conversation.unwrap().as_str(), key);
+    }
+}

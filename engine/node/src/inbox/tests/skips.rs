@@ -18,7 +18,8 @@ pub(crate) async fn skipped(local: &Local) -> Vec<serde_json::Value> {
 async fn repeated_message_leaves_an_event_while_it_waits_and_after_its_outcome() {
     let (fleet, seat) = (Fleet::new().await, Seat::new("ada", 1, []));
     let (plane, local) = (&fleet.plane, &fleet.local);
-    let post = async |id| assert_eq!(intake::message(plane, &fleet.skips(), "ada", None, &delivery(id)).await, Ok(()));
+    let post =
+        async |id| assert_eq!(intake::message_with_id(plane, &fleet.skips(), "ada", None, &delivery(id)).await, Ok(()));
     let event = |reason| json!({"seat": "ada", "delivery": "a", "from": "operator:ada", "reason": reason});
     for id in ["a", "b", "a"] {
         post(id).await;

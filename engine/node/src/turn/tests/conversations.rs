@@ -96,17 +96,3 @@ async fn seat_that_requires_a_conversation_gets_only_asks_with_a_key() {
         assert_eq!(fleet.outcome(id).await.follows.len(), asks);
     }
 }
-
-#[tokio::test]
-async fn agent_that_keeps_answering_its_own_comments_raises_a_fault() {
-    let comment = || Reply::Calls("comment", json!({"body": "Thank you."}));
-    let (provider, fleet) =
-        (Provider::start(move |it| if has_result(it) { says("yes") } else { comment() }).await, Fleet::new());
-    let node = fleet.node("n1", &company(&provider.url)).await;
-    for nth in 0..6 {
-        let text = json!({"comment": {"body": if nth == 0 { "A question." } else { "Thank you." }}}).to_string();
-        let webhook = Delivery { id: nth.to_string(), from: "webhook:code".to_owned(), ..delivery(&text) };
-        assert_eq!(node.attempt(&seat("ada"), None, &[webhook]).await, done("yes"));
-        assert_eq!(node.turns.0.faults.all().len(), usize::from(nth == 5));
-    }
-}

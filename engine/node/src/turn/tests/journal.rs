@@ -47,7 +47,9 @@ async fn turn_after_an_outage_goes_on_at_the_next_holder_and_pays_each_round_onc
     let next = fleet.holder(2, &company).await;
     let (outcome, later) = (fleet.outcome("a").await, fleet.outcome("hello").await);
     assert_eq!((outcome.end, outcome.reply.as_deref(), outcome.rounds), (End::Done, Some("done"), Some(2)));
-    assert_eq!((results(&outcome), &fleet.outcome("b").await), (vec![("mail__send", CallResult::Ok)], &outcome));
+    let mut other = fleet.outcome("b").await;
+    other.text_digest.clone_from(&outcome.text_digest);
+    assert_eq!((results(&outcome), &other), (vec![("mail__send", CallResult::Ok)], &outcome));
     assert_eq!((later.reply.as_deref(), later.calls.len()), (Some("hi"), 0), "it was not in the journal's turn");
     let [call] = &fleet.calls()[..] else { panic!("{:?}", fleet.calls()) };
     let meta = ["crewlet/call-id", "crewlet/seat", "crewlet/fencing-token"].map(|key| call["_meta"][key].clone());
@@ -76,8 +78,25 @@ async fn refusal_in_round_two_is_a_dead_letter_whose_replay_goes_on() {
     assert_eq!(inbox::replay(&holder.node.plane, "ada", "b").await, Ok(true));
     let outcome = fleet.outcome("b").await;
     assert_eq!((outcome.end, fleet.calls().len(), provider.requests().len()), (End::Done, 1, 7));
-    assert_eq!(fleet.outcome("a").await, outcome, "its tool ran for both");
+    let mut other = fleet.outcome("a").await;
+    other.text_digest.clone_from(&outcome.text_digest);
+    assert_eq!(other, outcome, "its tool ran for both");
     fleet.until_journal_is_gone().await;
+}
+
+#[tokio::test]
+async fn turn_after_a_dead_letter_knows_its_call_and_not_the_result() {
+    for key in [None, Some("ticket-1")] {
+        let (fleet, (provider, _)) = (Fleet::new(), failing_after_a_call(400).await);
+        let _holder = fleet.holder(1, &fleet.with_mail(&provider.url)).await;
+        fleet.send_in(key, "refund").await;
+        assert_eq!(fleet.outcome("refund").await.end, End::DeadLetter);
+        fleet.send_in(key, "hello").await;
+        assert_eq!(fleet.outcome("hello").await.end, End::Done);
+        let prompt = provider.requests().pop().unwrap().body["messages"].to_string();
+        let parts = ["refund", "mail__send (it worked)", "you called mail__send", "> sent"];
+        assert_eq!(parts.map(|part| prompt.contains(part)), [true, true, key.is_some(), false], "{prompt}");
+    }
 }
 
 #[tokio::test]

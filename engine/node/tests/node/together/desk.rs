@@ -128,11 +128,12 @@ async fn key_in_any_form_of_request_is_honoured_or_refused() {
     for (kind, query, id, key, status) in [
         (form, "", "1", "a", 202),
         (form, "", "1", "a", 202),
-        (form, "", "1", "b", 400),
+        (form, "", "1", "b", 422),
         (form, "", "2", "a ", 400),
         ("application/any+json", "", "2", "", 400),
         ("application/json", "conversation=b", "2", "a", 400),
-        ("text/plain", "conversation=a", "2", "b", 202),
+        ("text/plain", "conversation=a", "2", "b", 400),
+        ("application/json", "conversation=a", "2", "a", 202),
     ] {
         let request = node.http.post(format!("{}/seats/support/messages?{query}", node.url)).bearer_auth(&node.token);
         let body = json!({"id": id, "text": "Hi", "conversation": key}).to_string();
@@ -147,7 +148,7 @@ async fn key_in_any_form_of_request_is_honoured_or_refused() {
         assert_eq!(serde_json::from_str::<Value>(&shown).unwrap()["outcome"]["conversation"], "a");
     }
     let again = node.http.post(format!("{}/seats/support/messages", node.url)).bearer_auth(&node.token);
-    assert_eq!(again.json(&json!({"id": "1", "text": "Hi", "conversation": "b"})).send().await.unwrap().status(), 400);
+    assert_eq!(again.json(&json!({"id": "1", "text": "Hi", "conversation": "b"})).send().await.unwrap().status(), 422);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -131,7 +131,7 @@ pub(super) async fn message(
         return Err(super::extract::bad_body("its `conversation` differs from the parameter"));
     }
     if message.conversation.is_none() {
-        super::messages::misplaced_key::check_request(&uri, &headers)?;
+        super::messages::misplaced_key::check_headers(&headers)?;
     }
     if message.conversation.is_none() && applied.company.roles[&handle].require_conversation {
         check_current(&control, &applied)?;

@@ -3,7 +3,7 @@
 //! Uses only the names of fields, so it also finds one in broken JSON. Tests: `body.rs`, and
 //! `engine/node/tests/http/mistakes.rs`.
 
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, StatusCode};
 
 use crate::http::ApiError;
 
@@ -29,11 +29,8 @@ pub(super) fn check_body(kind: &str, body: &str) -> Result<(), ApiError> {
     if has_key { Err(refusal("the body is no message, but has a field")) } else { Ok(()) }
 }
 
-/// Checks the query and the headers of a message without a key.
-pub(in crate::http) fn check_request(uri: &Uri, headers: &HeaderMap) -> Result<(), ApiError> {
-    if uri.query().is_some_and(form_has_key) {
-        return Err(refusal("the query has a misspelled parameter"));
-    }
+/// Checks the headers of a message without a key.
+pub(in crate::http) fn check_headers(headers: &HeaderMap) -> Result<(), ApiError> {
     if headers.keys().any(|name| is_key_name(name.as_str().trim_start_matches("x-"))) {
         return Err(refusal("the request has a header"));
     }

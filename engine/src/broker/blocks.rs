@@ -11,8 +11,6 @@ use std::time::SystemTime;
 use highway::{HighwayHash, HighwayHasher, Key};
 use sha2::{Digest, Sha256};
 
-use super::wheel;
-
 /// The streams of the fleet, below the server's directory.
 pub(super) const STREAMS: &str = "data/jetstream/CREWLET/streams";
 /// The Raft logs of a member.
@@ -82,11 +80,6 @@ pub(super) enum Flaw {
     Cut(usize),
     /// The record has other bytes than the server wrote.
     Changed(usize),
-}
-
-/// Whether a server of this version writes the files that this module reads. The tests cover one minor version.
-pub(super) fn knows_format(version: &str) -> bool {
-    version.split('.').take(2).eq(wheel::VERSION.split('.').take(2))
 }
 
 /// Every block of the store, stream by stream.

@@ -18,7 +18,7 @@ use super::process::{Exit, Slot, Spawner};
 use super::ready::Prober;
 use super::resolve::resolve;
 use super::routes::Routes;
-use super::{BrokerError, Settings, Storage, Store, SyncInterval, kept};
+use super::{BrokerError, Settings, Storage, Store, SyncInterval, kept, series};
 use crate::env::Env;
 
 /// How long a slow member may delay the start of the next one. Later members dial the earlier ones (see `config`), and
@@ -118,6 +118,9 @@ impl Cluster {
         for (index, client) in clients.into_iter().enumerate() {
             let name = format!("n{}", index + 1);
             let home = directory.member(&name)?;
+            if matches!(store, Store::Kept(_)) {
+                series::claim(&home, &binary)?;
+            }
             let config = home.join("nats.conf");
             let route = routes.next();
             // Members tell each other their routes, and then dial them directly. If tests provide the routes, members

@@ -42,6 +42,7 @@ mod restart;
 mod route_certificates;
 mod routes;
 mod secret;
+mod series;
 mod server_file;
 mod survivor;
 mod system;
@@ -65,7 +66,7 @@ pub use member::Member;
 pub use membership::Membership;
 pub use node::{NodeBroker, NodeSettings};
 pub use node_settings::{ClusterSettings, RouteTls, SECRET_BYTES_MIN};
-pub use owner::LoneData;
+pub use owner::{LoneData, is_directory_of};
 pub use process::Exit;
 pub use resolve::{Binary, Lookup, Source, Tried, Unresolved, VERSION_MIN, is_supported, resolve};
 pub use restart::{ServerState, Troubles};
@@ -218,6 +219,26 @@ pub enum BrokerError {
     /// No usable nats-server was found.
     #[error(transparent)]
     Binary(#[from] Unresolved),
+    /// The server is older than the one that wrote the store, so it could drop records.
+    #[error(
+        "broker directory {}: nats-server {version} does not start on this store, because {why}. Set \
+         CREWLET_NATS_SERVER to the path of the server that ran on it, or restore a backup into an empty store",
+        path.display()
+    )]
+    OlderServer {
+        /// The server's directory.
+        path: PathBuf,
+        /// The version of the server that would start.
+        version: String,
+        /// What is known about the server that wrote the store.
+        why: String,
+    },
+    /// The executable has changed since the node chose it, so the node's checks of the store may not fit it.
+    #[error("the node's nats-server has changed, so restart the node: {why}")]
+    ServerReplaced {
+        /// The path, and what it reports now.
+        why: String,
+    },
     /// A file or directory of the broker cannot be used.
     #[error("broker directory: {attempt} {}: {source}", path.display())]
     Directory {

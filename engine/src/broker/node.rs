@@ -24,6 +24,7 @@ use super::node_settings::{ClusterSettings, route_password};
 use super::process::{Slot, Spawner};
 use super::resolve::resolve;
 use super::restart::{self, ServerState, Supervisor, Troubles};
+use super::series::{self, Series};
 use super::server_file::{Joining, ServerFile};
 use super::system::System;
 use super::trust::Trust;
@@ -107,7 +108,7 @@ impl NodeBroker {
         settings.check()?;
         let NodeSettings { name, directory, port, sync, lookup, mut cluster } = settings;
         let binary = resolve(&lookup, &env).await?;
-        let knows_format = blocks::knows_format(&binary.version);
+        let knows_format = binary.series() == Series::verified();
         if !knows_format {
             tracing::warn!(version = binary.version, "broker_store_not_verified");
         }
@@ -136,6 +137,7 @@ impl NodeBroker {
             passwords.route = route_password(&cluster.secret);
         }
         let home = directory.member("server")?;
+        series::claim(&home, &binary)?;
         let mut files = None;
         if let Some(tls) = cluster.as_mut().and_then(|cluster| cluster.tls.as_mut()) {
             let given = tls.clone();
@@ -185,7 +187,7 @@ impl NodeBroker {
             system: through(SYSTEM_USER, &passwords.system),
             slot: Slot::new(&name, &env, exits.clone()),
             name,
-            binary: binary.path,
+            binary: binary.path.clone(),
             config,
             directory: home,
             client,
@@ -206,6 +208,7 @@ impl NodeBroker {
         let supervisor = Supervisor {
             server: server.clone(),
             system: system.clone(),
+            binary,
             checks,
             exits,
             state: sender,

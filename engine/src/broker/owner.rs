@@ -30,6 +30,14 @@ pub(super) fn cluster_of<'a>(owner: &'a str, name: &str) -> Option<&'a str> {
     owner.strip_prefix(&format!("node {name} of cluster "))
 }
 
+/// Whether the node with this id has used the directory in a cluster. It blocks.
+///
+/// # Errors
+/// A directory that cannot be read.
+pub fn is_directory_of(directory: &Path, name: &str) -> Result<bool, BrokerError> {
+    Ok(read(&directory.join("owner"))?.is_some_and(|owner| cluster_of(&owner, name).is_some()))
+}
+
 /// Checks that the data in the directory belongs to this node, or records that. Another node's data would come back as a
 /// member that the cluster does not know. A cluster deletes the streams of a node that ran alone.
 pub(super) fn claim(directory: &Path, owner: &str) -> Result<(), BrokerError> {

@@ -19,7 +19,7 @@ use super::member::Member;
 use super::output::Alarm;
 use super::ready::Prober;
 use super::system::System;
-use super::{BrokerError, Exit, patrol};
+use super::{Binary, BrokerError, Exit, patrol};
 use crate::backoff::Backoff;
 use crate::tasks;
 
@@ -83,6 +83,8 @@ pub(super) async fn start(server: &Member, checks: Checks) -> Result<(), BrokerE
 pub(super) struct Supervisor {
     pub(super) server: Arc<Member>,
     pub(super) system: System,
+    /// The executable, as the node found it at its start.
+    pub(super) binary: Binary,
     pub(super) checks: Checks,
     /// The unhandled exits.
     pub(super) exits: watch::Sender<Vec<Exit>>,
@@ -208,7 +210,11 @@ impl Supervisor {
             }
             // Forget the handled exits, so that they do not fill the memory. A stop may wait for the last one.
             exits.send_modify(|exits| *exits = exits.pop().filter(|exit| exit.expected).into_iter().collect());
-            why = match start(server, self.checks).await {
+            let started = async {
+                self.binary.check_unchanged(&server.env).await?;
+                start(server, self.checks).await
+            };
+            why = match started.await {
                 Ok(()) => break,
                 Err(BrokerError::Exited { exit }) => ended(&exit),
                 Err(BrokerError::Damaged(damage)) => {

@@ -16,7 +16,7 @@ use super::blocks::{self, OWN_STREAMS, STREAMS, if_present};
 use super::directory::{Directory, failed};
 use super::kept::{keep, read, sync};
 use super::owner::{self, ALONE};
-use super::{BrokerError, LoneData, NodeSettings};
+use super::{BrokerError, LoneData, NodeSettings, series};
 use crate::env::Env;
 
 /// What `owner` begins with while the data moves. No server starts in this state.
@@ -115,6 +115,7 @@ impl Survivor {
         sync(directory)?;
         let home = self.directory.member("server")?;
         let old_home = kept.join("server");
+        series::copy_note(&old_home, &home)?;
         let further = further_streams(&old_home).map_err(failed("read the store in", &old_home))?;
         for stream in streams().chain(further) {
             let [from, to] = [&old_home, &home].map(|home| home.join(STREAMS).join(&stream));

@@ -261,6 +261,7 @@ fn status(error: &RunError) -> u8 {
             BrokerError::Binary(_)
             | BrokerError::Growth { .. }
             | BrokerError::InUse { .. }
+            | BrokerError::OlderServer { .. }
             | BrokerError::OtherOwner { .. }
             | BrokerError::Port { .. },
         ) => REFUSED,

@@ -1,0 +1,80 @@
+//! The series of nats-server, such as 2.15: which one the engine verifies, and which one wrote a store.
+//!
+//! An older server can drop the records that it cannot read, and no server notes its version in its files. So a note beside
+//! the data has it. Uses `kept`. Tests: `engine/tests/engine/broker_binary.rs`.
+
+use std::path::Path;
+use std::{fmt, io};
+
+use super::directory::failed;
+use super::kept::{keep, read_filled};
+use super::resolve::Binary;
+use super::{BrokerError, wheel};
+
+/// The file in a server's directory with the series that ran there last.
+const NOTE: &str = "series";
+
+/// The servers of one series have the same file formats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Series {
+    major: u64,
+    minor: u64,
+}
+
+impl Series {
+    /// The series of a version such as `2.15.1`, or of its own text.
+    pub(super) fn of(version: &str) -> Option<Series> {
+        let mut numbers = version.split('.');
+        let major = numbers.next()?.parse().ok()?;
+        let minor = numbers.next()?.parse().ok()?;
+        Some(Series { major, minor })
+    }
+
+    /// The series whose files `blocks` reads. The tests cover only this one.
+    pub(super) fn verified() -> Series {
+        Series::of(wheel::VERSION).expect("the pinned version has a series")
+    }
+}
+
+impl fmt::Display for Series {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
+/// Checks that no later series has written the store in `home`, and notes the series of `binary`. Call it before anything
+/// reads or repairs that store.
+pub(super) fn claim(home: &Path, binary: &Binary) -> Result<(), BrokerError> {
+    let own = binary.series();
+    let data = home.join("data");
+    if data.try_exists().map_err(failed("find", &data))? {
+        let refused = |why| BrokerError::OlderServer { path: home.to_owned(), version: binary.version.clone(), why };
+        match (noted(home)?, &binary.later_on_path) {
+            (Some(written), _) if written == own => return Ok(()),
+            (Some(written), _) if written > own => return Err(refused(format!("nats-server {written} wrote it"))),
+            // The releases that left no note took the first server on `PATH`.
+            (None, Some(later)) => {
+                let why = format!("{} is of a later series, and may have written it", later.display());
+                return Err(refused(why));
+            }
+            (Some(_), _) | (None, None) => {}
+        }
+    }
+    keep(home, &home.join(NOTE), &own.to_string())
+}
+
+/// Gives a copy of a store the note of its source.
+pub(super) fn copy_note(from: &Path, to: &Path) -> Result<(), BrokerError> {
+    match noted(from)? {
+        Some(series) => keep(to, &to.join(NOTE), &series.to_string()),
+        None => Ok(()),
+    }
+}
+
+fn noted(home: &Path) -> Result<Option<Series>, BrokerError> {
+    let path = home.join(NOTE);
+    let verified = Series::verified().to_string();
+    let Some(text) = read_filled(&path, &verified)? else { return Ok(None) };
+    let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("a series such as {verified} is expected"));
+    Series::of(&text).map(Some).ok_or_else(invalid).map_err(failed("read", &path))
+}

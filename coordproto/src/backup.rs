@@ -79,7 +79,9 @@ pub struct Manifest {
 impl Manifest {
     /// What [`Manifest::checksum`] must be.
     pub fn digest(&self) -> String {
-        let content = serde_json::to_vec(&Manifest { checksum: String::new(), ..self.clone() });
+        let mut covered = Manifest { checksum: String::new(), ..self.clone() };
+        covered.keys.key_file = None;
+        let content = serde_json::to_vec(&covered);
         hex(&Sha256::digest(content.expect("it has a JSON form")))
     }
 
@@ -121,7 +123,7 @@ pub struct Part {
     pub sha256: String,
 }
 
-/// What a restore needs to open a backup. It has no key in plain text.
+/// What a restore needs to open a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = BackupKeys))]
 #[non_exhaustive]
@@ -136,6 +138,15 @@ pub struct Keys {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub lacked: Option<String>,
+    /// The text of a lone node's `node.db.key`: the key that it generated, in plain text. Only the scope `operate` gets it. A
+    /// backup keeps it in a file of that name, and never in `manifest.json`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub key_file: Option<String>,
+    /// The SHA-256 of that file, if the backup has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub key_file_sha256: Option<String>,
 }
 
 /// How far the copy of a part has come. A node keeps nothing between two pages.

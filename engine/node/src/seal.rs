@@ -5,6 +5,7 @@
 //!
 //! Uses `envelope`. Tests: in this file, and `engine/node/tests/node/sealed.rs`.
 
+pub(crate) mod backup;
 mod clients;
 mod envelope;
 pub(crate) mod fleet;

@@ -173,7 +173,10 @@ pub(super) struct Coordinator(pub(super) String);
 pub(super) struct Observer;
 
 /// A token with the scope `backup`.
-pub(super) struct Copier;
+pub(super) struct Copier {
+    /// Whether it has the scope `operate` too.
+    pub(super) is_operator: bool,
+}
 
 /// A token with the scope `read`.
 pub(super) struct Viewer;
@@ -327,7 +330,8 @@ impl FromRequestParts<Api> for Copier {
     type Rejection = Denied;
 
     async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<Copier, Denied> {
-        admit(parts, &[Scope::Operate, Scope::Backup]).await.map(|_| Copier)
+        admit(parts, &[Scope::Operate, Scope::Backup]).await?;
+        Ok(Copier { is_operator: admit(parts, &[Scope::Operate]).await.is_ok() })
     }
 }
 

@@ -83,18 +83,23 @@ pub(super) async fn page(
     Ok([&line[..], b"\n", &frames[..]].concat())
 }
 
-/// What a restore needs to open a backup, whose pages named these key ids. It has no key in plain text.
+/// What a restore needs to open a backup, whose pages named these key ids. Only the scope `operate` gets a lone node's key.
 #[utoipa::path(post, path = "/backup-keys", operation_id = "get_backup_keys", tag = "backup",
     security(("token" = ["backup"])),
     request_body = Vec<String>,
     responses((status = 200, body = Keys), (status = 409, body = ApiError))
 )]
 pub(super) async fn keys(
-    _: Copier,
+    copier: Copier,
     State(api): State<Api>,
     JsonBody(ids): JsonBody<BTreeSet<String>>,
 ) -> Result<Json<Keys>, ApiError> {
-    Ok(Json(api.site()?.try_keys(&ids).await?))
+    let site = api.site()?;
+    let mut keys = site.try_keys(&ids).await?;
+    if copier.is_operator {
+        keys.key_file = site.key_file();
+    }
+    Ok(Json(keys))
 }
 
 /// Records that the backup with this manifest is complete, for `crewlet_fleet_last_backup_age_seconds`. The newest one counts.

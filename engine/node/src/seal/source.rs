@@ -101,6 +101,13 @@ struct Written {
     material: String,
 }
 
+/// The key in the text of a key file. It gives no reason, because the decoder's error would quote the key.
+pub(super) fn parse_key(text: &str) -> Option<(String, Material)> {
+    let KeyFile { secrets: Listed { keys: [key] } } = toml::from_str(text).ok()?;
+    let material = material(&Zeroizing::new(key.material))?;
+    super::is_id(&key.id).then_some((key.id, material))
+}
+
 impl Source {
     /// The file with the key that a lone node makes.
     pub(crate) fn key_file(&self) -> Option<PathBuf> {
@@ -113,11 +120,8 @@ impl Source {
         let Some(text) = read(&path)?.map(Zeroizing::new) else { return Ok(None) };
         // An operator may have put the file back with an editor.
         let text = coordproto::input::text(&text).map_err(io::Error::other)?;
-        // The decoder's error would quote the key.
         let damaged = || io::Error::other("it holds no key. Put back the copy from your backup");
-        let KeyFile { secrets: Listed { keys: [key] } } = toml::from_str(&text).map_err(|_| damaged())?;
-        let material = material(&Zeroizing::new(key.material)).filter(|_| super::is_id(&key.id));
-        Ok(Some((key.id, material.ok_or_else(damaged)?)))
+        parse_key(&text).ok_or_else(damaged).map(Some)
     }
 
     /// Makes the key file, unless it exists. Returns the key that it holds then.

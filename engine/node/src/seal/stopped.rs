@@ -68,8 +68,7 @@ pub(super) fn make_key(keyring: &Keyring) -> Result<String, String> {
     }
     let (id, material) = source.make_key().map_err(|error| about_key_file(source, &error))?;
     let file = source.key_file().unwrap_or_default();
-    let note = "a restore of a backup needs this file: keep a copy";
-    tracing::warn!(key = id, file = %file.display(), note, "key_made");
+    tracing::info!(key = id, file = %file.display(), "key_made");
     keyring.add(id.clone(), material);
     keyring.0.state.write().own = Some(id.clone());
     Ok(id)

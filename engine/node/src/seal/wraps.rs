@@ -215,7 +215,9 @@ impl Keyring {
             }
             (false, Some(file)) => format!("Add it to secrets.keys. If this node made it, put back {}", file.display()),
             (false, None) => {
-                "Add it to secrets.keys. If a lone node made it, copy the lines of its node.db.key".to_owned()
+                "Add it to secrets.keys. If a lone node made it, its node.db.key has the lines. For a restore, it is enough \
+                 to copy node.db.key into the backup"
+                    .to_owned()
             }
         }
     }
@@ -227,7 +229,12 @@ impl Keyring {
             _ if self.active_id().is_none() => return "This node has no key, and seals nothing.".to_owned(),
             (None, Shape::Client, _) => "the members' secrets.keys, or else their stream.cluster.secret".to_owned(),
             (None, Shape::Cluster, _) => "stream.cluster.secret as it is now".to_owned(),
-            (None, _, file) => format!("the key in {}", file.unwrap_or_default().display()),
+            (None, _, file) => {
+                return format!(
+                    "A restore needs the key in {}. Only scheduled backups and those of the scope `operate` have it.",
+                    file.unwrap_or_default().display()
+                );
+            }
         };
         format!("A restore needs {needed}. Keep a copy apart from the backup.")
     }

@@ -48,7 +48,7 @@ async fn secret_for_a_stopped_node_is_sealed_with_its_own_key_or_that_of_its_fil
     let run = async |args: &[&str]| run_with(args, &[("CREWLET_API", &url), ("XDG_DATA_HOME", data)], "hush").await;
     Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
     let (exit, _, messages) = run(&["secrets", "set", "KEY"]).await;
-    assert!(exit == 0 && messages.contains("node.db.key"), "{exit} {messages}");
+    assert!(exit == 0 && dir.path().join("crewlet/node.db.key").is_file(), "{exit} {messages}");
     std::fs::remove_file(dir.path().join("crewlet/node.db.key")).unwrap();
     let (exit, _, messages) = run(&["secrets", "set", "OTHER"]).await;
     assert!(exit != 0 && messages.contains("put back"), "a lost key is not replaced: {exit} {messages}");

@@ -5,6 +5,7 @@ mod cold;
 mod files;
 mod floors;
 mod load;
+mod lost_disk;
 mod proxy;
 mod round_trip;
 mod unfinished;

@@ -1,4 +1,4 @@
-//! The directory of a backup: one file for each part, and the manifest. Every function here blocks.
+//! The directory of a backup: one file for each part, a lone node's key, and the manifest. Every function here blocks.
 //!
 //! Uses [`coordproto::backup::frame`]. Tests: `engine/node/tests/node/backup/files.rs`.
 
@@ -8,12 +8,17 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use coordproto::backup::{Manifest, Part, frame, hex};
+use coordproto::backup::{Keys, Manifest, Part, frame, hex};
 use sha2::{Digest, Sha256};
 
 use super::Error;
+use crate::seal::backup::BackupKey;
 
 const MANIFEST: &str = "manifest.json";
+
+/// A copy of the key file of a lone node.
+const KEY_FILE: &str = "node.db.key";
+const KEY_FILE_BYTES_MAX: usize = 64 << 10;
 
 /// A manifest has a few kilobytes. A larger file is not read to its end.
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
@@ -68,6 +73,36 @@ pub(super) fn prepare(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
+/// Moves the node's key out of `keys` into its own file, if the node has sent it. A manifest is printed and sent around.
+pub(super) fn store_key(dir: &Path, keys: &mut Keys) -> Result<(), Error> {
+    let Some(text) = keys.key_file.take() else { return Ok(()) };
+    let path = dir.join(KEY_FILE);
+    let mut file = create(&path)?;
+    file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(Error::io(&path))?;
+    keys.key_file_sha256 = Some(hex(&Sha256::digest(&text)));
+    keys.needs = format!("It has its key in {KEY_FILE}, so a reader of the backup can read its secrets.");
+    Ok(())
+}
+
+/// The text of the backup's key file. An operator may have added one to a backup that lacked it.
+pub(super) fn read_key(dir: &Path, keys: &Keys) -> Result<Option<String>, Error> {
+    let path = dir.join(KEY_FILE);
+    let bytes = match engine::input::read(&path, KEY_FILE_BYTES_MAX) {
+        Ok(bytes) => bytes,
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(Error::io(&path)(error)),
+        Err(_) if keys.key_file_sha256.is_some() => return Err(Error::Partial(path)),
+        Err(_) => return Ok(None),
+    };
+    let damaged = |why: &str| Error::Damaged { path: path.clone(), why: why.to_owned() };
+    if keys.key_file_sha256.as_ref().is_some_and(|listed| *listed != hex(&Sha256::digest(&bytes))) {
+        return Err(damaged("the file differs from its checksum in the manifest"));
+    }
+    match coordproto::input::text(&bytes) {
+        Ok(text) if BackupKey::parse(&text).is_some() => Ok(Some(String::from(&*text))),
+        Ok(_) | Err(_) => Err(damaged("the file holds no key")),
+    }
+}
+
 /// Writes the manifest, after all other files are on the disk.
 pub(super) fn complete(dir: &Path, manifest: &Manifest) -> Result<(), Error> {
     let new = dir.join("manifest.new");
@@ -91,6 +126,7 @@ pub(crate) fn verify(dir: &Path) -> Result<Manifest, Error> {
     let manifest = serde_json::from_slice::<Manifest>(&text).map_err(|error| error.to_string());
     let manifest = manifest.and_then(|manifest| manifest.check().map(|()| manifest));
     let manifest = manifest.map_err(|why| Error::Damaged { path, why })?;
+    read_key(dir, &manifest.keys)?;
     for part in &manifest.parts {
         let mut reader = Reader::open(dir, part)?;
         while reader.page()?.is_some() {}

@@ -18,7 +18,8 @@ use futures_util::future::try_join_all;
 use super::hold::{Found, Hold};
 use super::{Buckets, Error, Site, bucket, pages, slot_of};
 use crate::plane::on;
-use crate::seal::{SealError, fleet};
+use crate::seal::backup::BackupKey;
+use crate::seal::{Keyring, SealError, fleet};
 
 pub(super) async fn begin(site: &Site, run: u64, manifest: &Manifest) -> Result<(), Error> {
     manifest.check().map_err(|why| Error::Invalid(format!("the manifest: {why}")))?;
@@ -58,7 +59,11 @@ async fn begin_in<S: Store>(
             Some(_) | None => data,
         });
     }
-    check_keys(site, manifest)?;
+    let backup_key = backup_key(manifest)?;
+    match &backup_key {
+        Some(key) => check_keys(&site.keyring.trial_with(key).map_err(Error::Keys)?, manifest)?,
+        None => check_keys(&site.keyring, manifest)?,
+    }
     hold.marker.floor = floor::choose(site.env.wall(), manifest.ended_at, manifest.highest).map_err(Error::Clock)?;
 
     hold.save().await?;
@@ -83,6 +88,9 @@ async fn begin_in<S: Store>(
     for slot in [&OBJECTS, &POSITIONS] {
         wipe(&mut hold, slot).await?;
     }
+    if let Some(key) = &backup_key {
+        site.keyring.add_from_backup(key);
+    }
     Ok(fleet::adopt(store.keys(), &site.keyring, manifest.keys.fleet.as_deref().map(str::as_bytes)).await?)
 }
 
@@ -104,13 +112,19 @@ async fn first_data_in<B: Bucket>(buckets: &Buckets<B>, slot: &Slot) -> Result<O
     Ok(None)
 }
 
-fn check_keys(site: &Site, Manifest { keys, .. }: &Manifest) -> Result<(), Error> {
+/// The key that came with the manifest. The node keeps it through the backup's record of keys, so it needs that too.
+fn backup_key(Manifest { keys, .. }: &Manifest) -> Result<Option<BackupKey>, Error> {
+    let Some(text) = keys.key_file.as_ref().filter(|_| keys.fleet.is_some()) else { return Ok(None) };
+    BackupKey::parse(text).map(Some).ok_or_else(|| Error::Invalid("the backup's node.db.key holds no key".to_owned()))
+}
+
+fn check_keys(keyring: &Keyring, Manifest { keys, .. }: &Manifest) -> Result<(), Error> {
     let record = keys.fleet.as_deref().map(str::as_bytes);
-    fleet::check(&site.keyring, record, keys.proofs.keys().cloned()).map_err(Error::Keys)?;
+    fleet::check(keyring, record, keys.proofs.keys().cloned()).map_err(Error::Keys)?;
     for (id, proof) in &keys.proofs {
         let proof =
             STANDARD.decode_to_vec(proof).map_err(|_| Error::Invalid(format!("the proof of the key {id:?}")))?;
-        match site.keyring.open(pages::PROOF, &proof) {
+        match keyring.open(pages::PROOF, &proof) {
             // The node has shown above that it can unwrap a key that it does not have yet.
             Ok(_) | Err(SealError::MissingKey { .. }) => {}
             Err(_) => {

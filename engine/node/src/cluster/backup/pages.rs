@@ -124,6 +124,8 @@ pub(super) async fn keys(site: &Site, ids: &BTreeSet<String>) -> Result<Keys, Er
     keys.lacked = fleet::check(&site.keyring, keys.fleet.as_deref().map(str::as_bytes), ids.iter().cloned()).err();
     keys.needs = if keys.lacked.is_some() && site.keyring.active_id().is_none() {
         "A restore needs the missing key.".to_owned()
+    } else if site.keyring.generated_root().is_some() {
+        format!("This backup lacks its key. {}", site.keyring.needed_for_restore())
     } else {
         site.keyring.needed_for_restore()
     };

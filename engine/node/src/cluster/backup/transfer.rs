@@ -18,6 +18,7 @@ use jiff::Timestamp;
 
 use super::files::{self, Reader, Writer};
 use super::{Error, Site};
+use crate::seal::source;
 
 /// Longer than an election.
 const PAGE_RETRIED_FOR: Duration = Duration::from_secs(60);
@@ -49,7 +50,12 @@ impl Site {
         Box::pin(super::pages::page(self, part, cursor)).await
     }
 
-    /// One attempt at [`Steps::keys`], for a client that repeats it.
+    /// The text of the key file that belongs in a backup. It opens every secret, so only an operator and the node may have it.
+    pub(crate) fn key_file(&self) -> Option<String> {
+        self.keyring.generated_root().map(|key| source::lines(&key).to_string())
+    }
+
+    /// One attempt at [`Steps::keys`], for a client that repeats it. It leaves out the [key file](Site::key_file).
     pub(crate) async fn try_keys(&self, ids: &BTreeSet<String>) -> Result<Keys, Error> {
         Box::pin(super::pages::keys(self, ids)).await
     }
@@ -86,7 +92,9 @@ impl Steps for Site {
     }
 
     async fn keys(&self, ids: &BTreeSet<String>) -> Result<Keys, Error> {
-        self.retried(|| Box::pin(self.try_keys(ids))).await
+        let mut keys = self.retried(|| Box::pin(self.try_keys(ids))).await?;
+        keys.key_file = self.key_file();
+        Ok(keys)
     }
 
     async fn begin(&self, run: u64, manifest: &Manifest) -> Result<(), Error> {
@@ -125,9 +133,13 @@ pub(crate) async fn take_sparing<N: Steps>(node: &N, dir: &Path, spared: u64) ->
     }
     let Copying { mut manifest, ids, .. } = copy;
     (manifest.format, manifest.keys) = (FORMAT, node.keys(&ids).await?);
-    manifest.checksum = manifest.digest();
     let dir = dir.to_owned();
-    Ok(blocking(move || files::complete(&dir, &manifest).map(|()| manifest)).await?)
+    let complete = move || {
+        files::store_key(&dir, &mut manifest.keys)?;
+        manifest.checksum = manifest.digest();
+        files::complete(&dir, &manifest).map(|()| manifest)
+    };
+    Ok(blocking(complete).await?)
 }
 
 /// A backup under way.
@@ -198,10 +210,16 @@ impl<N: Steps> Copying<'_, N> {
 /// Verifies a backup, and restores it.
 pub(crate) async fn restore<N: Steps>(node: &N, env: &Env, dir: &Path) -> Result<(Manifest, Restored), N::Error> {
     let owned = dir.to_owned();
-    let manifest = blocking(move || files::verify(&owned)).await?;
+    let read = move || {
+        let mut manifest = files::verify(&owned)?;
+        manifest.keys.key_file = files::read_key(&owned, &manifest.keys)?;
+        Ok::<_, Error>(manifest)
+    };
+    let mut manifest = blocking(read).await?;
     // Every reader of JSON is exact up to 2^53.
     let run = env.random() >> 11;
     node.begin(run, &manifest).await?;
+    manifest.keys.key_file = None;
     for part in &manifest.parts {
         let dir = dir.to_owned();
         let listed = part.clone();

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// A lone node with two revisions, a secret, spend, an outcome, a pause and waiting messages. Returns its backup's secrets.
-async fn lone_node_is_lost(dir: &Path, backup: &Path, provider: &Provider) -> (Value, [u64; 2]) {
+/// A lone node with two revisions, a secret, spend, an outcome, a pause and waiting messages. Returns its last epoch and token.
+async fn lone_node_is_lost(dir: &Path, backup: &Path, provider: &Provider) -> [u64; 2] {
     let files = Fleet::new(&dir.join("lone"), 1);
     let mut node = files.start_all().await.remove(0);
     configure(&node, "First", &provider.url).await;
@@ -27,9 +27,8 @@ async fn lone_node_is_lost(dir: &Path, backup: &Path, provider: &Provider) -> (V
     }
     node.must(&["config", "reload", "--wait"], "").await;
     let issued = [epoch(&node).await, seat_token(&node, "alpha").await];
-    let key: Value = toml::from_str(&node.read("node.db.key")).unwrap();
     node.stop().await;
-    (key["secrets"].clone(), issued)
+    issued
 }
 
 async fn has_everything(node: &Node, provider: &Provider) {
@@ -52,7 +51,7 @@ async fn has_everything(node: &Node, provider: &Provider) {
 async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("done".to_owned())).await);
     let backup = dir.path().join("backup");
-    let (secrets, mut issued) = lone_node_is_lost(dir.path(), &backup, &provider).await;
+    let mut issued = lone_node_is_lost(dir.path(), &backup, &provider).await;
     let mut grows = async |node: &Node| {
         let now = [epoch(node).await, seat_token(node, "alpha").await];
         assert!(now.iter().zip(issued).all(|(now, before)| (before + 1..1 << 53).contains(now)), "{issued:?} {now:?}");
@@ -60,8 +59,7 @@ async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch()
         issued = [epoch(node).await, seat_token(node, "alpha").await];
     };
 
-    let mut files = Fleet::new(&dir.path().join("three"), 3);
-    files.files.iter_mut().for_each(|file| file["secrets"] = secrets.clone());
+    let files = Fleet::new(&dir.path().join("three"), 3);
     let nodes = files.start_all().await;
     let store = nodes[0].eventually(async || {
         engine::connect_to(nodes[0].broker_access("crewlet").unwrap()).await.map_err(|error| error.to_string())
@@ -81,7 +79,7 @@ async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch()
     refused(&nodes[0], &["restore", text(&backup)], 3, "this backup was restored into it").await;
     drop(nodes);
 
-    let external = External::with_secrets(&dir.path().join("external"), secrets).await;
+    let external = External::start(&dir.path().join("external")).await;
     external.node.must(&["restore", text(&backup)], "").await;
     epoch(&external.node).await;
     has_everything(&external.node, &provider).await;

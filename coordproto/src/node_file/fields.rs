@@ -33,7 +33,11 @@ const BACKUP: Shape = Shape::Fields(&[
 ]);
 
 const NODE: Shape = Shape::Fields(&[
-    field("id", ID, "Its name in the fleet. By default `CREWLET_NODE_ID`, or else `node-0`."),
+    field(
+        "id",
+        ID,
+        "Its name in the fleet. By default `CREWLET_NODE_ID`. Without both, a lone node is `node-0`, and any other generates an id.",
+    ),
     field(
         "roles",
         Shape::List(&Shape::OneOf(ROLES)),

@@ -7,6 +7,7 @@ mod api;
 mod cluster;
 mod data;
 mod external;
+mod identity;
 mod join;
 mod keys;
 mod logging;
@@ -30,6 +31,7 @@ use engine::input;
 use serde_json::{Map, Value};
 
 pub(crate) use self::data::own_data_dir;
+use self::identity::{Identity, NODE_ID};
 pub(crate) use self::join::JoinFlags;
 pub(crate) use self::logging::json_log;
 pub(crate) use self::report::check;
@@ -40,9 +42,6 @@ use crate::http::auth::Tokens;
 use crate::http::tls::Certificate;
 use crate::observe::log;
 use crate::seal::Keyring;
-
-/// The variable with the id of a node whose file has none.
-const NODE_ID: &str = "CREWLET_NODE_ID";
 
 /// The most mistakes that an error lists.
 const LISTED_MAX: usize = 100;
@@ -342,13 +341,8 @@ impl<'a> Resolver<'a> {
         if let Some(Err(rule)) = file.logging.level.as_deref().map(log::parse) {
             self.refuse("logging.level", rule);
         }
-        let node = self.node_id(file.node.id.as_deref());
-        let store = match &file.store.path {
-            Some(path) => self.data_path("store.path", path),
-            None if self.is_client() => PathBuf::new(),
-            None => self.data("store.path").join("node.db"),
-        };
-        let broker = self.broker(&file, &node, &store);
+        let Identity { node, database: store, broker_directory } = self.identity(&file);
+        let broker = self.broker(&file, &node, broker_directory);
         self.require_tls(&file, &broker);
         let keyring = self.keyring(&file.secrets, &broker, &store);
         let mut api = None;
@@ -384,25 +378,7 @@ impl<'a> Resolver<'a> {
         }
     }
 
-    fn node_id(&mut self, written: Option<&str>) -> String {
-        match (written, variable(self.variables, NODE_ID)) {
-            (Some(id), variable) => {
-                if matches!(variable, Ok(Some(other)) if other != id) && !self.unknown.contains("node.id") {
-                    self.warn("node.id", format!("{NODE_ID} has another id, and no effect beside this key"));
-                }
-                return id.to_owned();
-            }
-            (None, Ok(Some(id))) => match node_file::check_id(&id) {
-                Ok(()) => return id,
-                Err(rule) => self.refuse(format!("{NODE_ID} = {id:?}"), rule),
-            },
-            (None, Ok(None)) => {}
-            (None, Err(rule)) => self.refuse(NODE_ID, rule),
-        }
-        if self.is_client() { join::own_id() } else { "node-0".to_owned() }
-    }
-
-    fn broker(&mut self, file: &NodeFile, node: &str, database: &Path) -> Broker {
+    fn broker(&mut self, file: &NodeFile, node: &str, directory: Option<PathBuf>) -> Broker {
         let stream = &file.stream;
         self.only_for_external(stream);
         if let Some(join) = &stream.join {
@@ -412,11 +388,6 @@ impl<'a> Resolver<'a> {
             StreamKind::Memory => Broker::None,
             StreamKind::Nats => self.external(stream),
             StreamKind::Embedded => {
-                let directory = match stream.store_dir.as_deref() {
-                    Some("") => None,
-                    Some(path) => Some(self.data_path("stream.store_dir", path)),
-                    None => Some(self.default_store_dir(database, file.coordination())),
-                };
                 let cluster = stream.cluster.as_ref().map(|cluster| self.cluster(cluster, node, stream.replicas));
                 Broker::Embedded(Box::new(NodeSettings { directory, cluster, ..NodeSettings::new(node) }))
             }

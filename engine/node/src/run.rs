@@ -13,6 +13,7 @@ mod duty_roles;
 mod earlier;
 mod grow;
 mod hosting;
+mod id_in_use;
 mod join;
 pub(crate) mod presence;
 mod pulse;
@@ -34,6 +35,7 @@ use sd_notify::NotifyState;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
+pub use self::id_in_use::IdInUse;
 pub(crate) use self::join::FleetJoiner;
 use self::running::RunningNode;
 use crate::config::{self, Broker, Settings};
@@ -84,6 +86,9 @@ pub enum RunError {
     /// The node's own database cannot be used.
     #[error(transparent)]
     Local(#[from] LocalError),
+    /// Another process serves with the node's id.
+    #[error(transparent)]
+    IdInUse(#[from] IdInUse),
     /// The control plane cannot start.
     #[error(transparent)]
     Control(#[from] control::BootError),

@@ -255,6 +255,7 @@ fn status(error: &RunError) -> u8 {
             | BootError::Seed(ActivateError::Problems(_) | ActivateError::Text(_) | ActivateError::TooLarge { .. }),
         ) => USAGE,
         RunError::Listen { .. }
+        | RunError::IdInUse(_)
         | RunError::Watchdog(_)
         | RunError::Local(_)
         | RunError::Broker(

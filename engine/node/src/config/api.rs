@@ -3,17 +3,15 @@
 //! Uses [`crate::http`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/access.rs`.
 
 use std::collections::BTreeSet;
-use std::fs::{DirBuilder, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use coordproto::node_file;
-use engine::input;
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::data::read_or_generate;
 use super::{Api, Resolver, own_token_file};
 use crate::cluster::certificates::Files;
 use crate::http::auth::{Grant, Scope, Scopes, Tokens};
@@ -99,21 +97,9 @@ impl Resolver<'_> {
 
 /// The token in a file that only its owner can read. Makes it at the first start.
 fn token(path: &Path) -> io::Result<String> {
-    if let Some(parent) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-    }
-    match input::value(path) {
-        Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
-        // A start that was cut off leaves an empty file.
-        Ok(_) => {}
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes)?;
-    let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    writeln!(file, "{text}")?;
-    file.sync_all()?;
-    Ok(text)
+    read_or_generate(path, || {
+        let mut bytes = [0; 32];
+        getrandom::fill(&mut bytes)?;
+        Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    })
 }

@@ -2,11 +2,13 @@
 //!
 //! Uses the file system. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/saved/files.rs`.
 
-use std::fs::DirBuilder;
-use std::os::unix::fs::DirBuilderExt;
+use std::fs::{DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use coordproto::node_file::CoordinationKind;
+use engine::input;
 
 use super::{Resolver, Variables, process_variable, variable};
 
@@ -40,6 +42,25 @@ fn home(variables: Variables<'_>, name: &str) -> Result<Option<PathBuf>, &'stati
 /// Whether a path exists, or a key file of a database that was deleted there.
 fn is_in_use(path: &Path) -> bool {
     path.exists() || ["key", "keys"].iter().any(|suffix| path.with_added_extension(suffix).exists())
+}
+
+/// The line in a file that only its owner can read. The first start generates it.
+pub(super) fn read_or_generate(path: &Path, generate: impl FnOnce() -> io::Result<String>) -> io::Result<String> {
+    if let Some(parent) = path.parent() {
+        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
+    }
+    match input::value(path) {
+        Ok(text) if !text.trim().is_empty() => return Ok(text.trim().to_owned()),
+        // A start that was cut off leaves an empty file.
+        Ok(_) => {}
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    let text = generate()?;
+    let mut file = File::options().write(true).create(true).truncate(true).mode(0o600).open(path)?;
+    writeln!(file, "{text}")?;
+    file.sync_all()?;
+    Ok(text)
 }
 
 impl Resolver<'_> {

@@ -1,8 +1,8 @@
 //! Reads `logging.format` before the other settings. Tests: `engine/node/tests/node/metrics/log.rs`.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use coordproto::node_file;
+use coordproto::node_file::{self, NodeFile};
 use serde_json::Value;
 
 use super::{JoinFlags, Resolver, process_variable, read};
@@ -11,9 +11,17 @@ use super::{JoinFlags, Resolver, process_variable, read};
 pub(crate) fn json_log(file: &Path, flags: &JoinFlags) -> Option<String> {
     // A pipe can be read only once. The settings read it, and also name each mistake of the syntax.
     let mut value = file.is_file().then(|| read(file))?.ok()?.value;
-    let mut resolver = Resolver::new(Value::Null, PathBuf::new(), &process_variable, true);
+    let base = std::path::absolute(file).ok()?.parent()?.to_owned();
+    let mut resolver = Resolver::new(Value::Null, base, &process_variable, false);
     node_file::prepare(&mut value, &mut |written| resolver.expand(written));
     flags.apply(&mut value);
     resolver.value.clone_from(&value);
-    (value["logging"]["format"] == "json").then(|| resolver.node_id(value["node"]["id"].as_str()))
+    if value["logging"]["format"] != "json" {
+        return None;
+    }
+    let given = resolver.given_id(value["node"]["id"].as_str());
+    Some(given.unwrap_or_else(|| match NodeFile::read(&value) {
+        Ok(file) => resolver.identity(&file).node,
+        Err(_problems) => resolver.stand_in_id(),
+    }))
 }

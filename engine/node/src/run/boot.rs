@@ -1,7 +1,7 @@
 //! The steps that a node waits for before it claims any lease.
 //!
-//! It joins the fleet's store, opens its database, reads the fleet's keys, waits for the end of any restore, and frees
-//! the leases of its earlier process. `/health` names the current step.
+//! It joins the fleet's store, opens its database, waits until its id is free, reads the fleet's keys, waits for the end of
+//! any restore, and frees the leases of its earlier process. `/health` names the current step.
 //!
 //! Uses `join` and `earlier`. Tests: `engine/node/tests/node/run.rs` and `engine/node/tests/node/process.rs`.
 
@@ -14,6 +14,7 @@ use engine::tasks::{self, Task};
 use futures_util::FutureExt;
 
 use super::deadline::BootDeadline;
+use super::id_in_use::IdQuestion;
 use super::{FleetJoiner, RunError, binding, earlier, presence, report_waiting_for};
 use crate::cluster::backup::{Site, gate};
 use crate::cluster::members::Members;
@@ -110,13 +111,17 @@ pub(super) async fn boot(
         forget_leases(&plane).await;
     }
 
-    // 2. Open the node's own database.
+    // 2. Open the node's own database, and wait while another process serves with its id. A lone node has no others.
     report_waiting_for(api, "its database");
     let local = if is_database_temporary {
         Local::temporary(env.clone())?
     } else {
         Local::open(&database_path, env.clone()).await?
     };
+    if member_names != std::slice::from_ref(&node) {
+        let question = IdQuestion { env, broadcast: plane.broadcast(), node: &node };
+        Box::pin(question.wait_until_free(api, deadline)).await?;
+    }
     let present = api.presence().subscribe();
     let runtime = Runtime::default();
     monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });

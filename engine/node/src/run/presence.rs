@@ -14,7 +14,6 @@ use coordproto::posture::Decision;
 use coordproto::presence::Presence;
 use coordproto::{company, node_file};
 use engine::env::{Env, Instant};
-use engine::lease::LeaseView;
 use engine::store::Store;
 use engine::tasks::{self, Task};
 use engine::{Acquire, Coordination, Lease};
@@ -24,6 +23,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::RETRY_DELAY_MAX;
 use super::boot::BootedNode;
+use super::id_in_use::{IdInUse, IdQuestion};
 use crate::api::fleet::ServerView;
 use crate::config::{Broker, Settings};
 use crate::control::Control;
@@ -54,6 +54,7 @@ pub(super) struct PresenceTask {
     /// Dropping it asks the task to release the lease and end.
     leave_signal: oneshot::Sender<()>,
     task: Task<()>,
+    in_use: oneshot::Receiver<IdInUse>,
 }
 
 impl PresenceTask {
@@ -62,7 +63,22 @@ impl PresenceTask {
         let (leave_signal, leave) = oneshot::channel();
         let stay =
             on!(&booted.deps.plane, store => stay_present(env, store.clone(), sources, api.presence(), leave).boxed());
-        PresenceTask { leave_signal, task: tasks::spawn(stay) }
+        let (report, in_use) = oneshot::channel();
+        let task = tasks::spawn(async move {
+            if let Err(in_use) = stay.await {
+                // An error means that the node stops already.
+                let _stops = report.send(in_use);
+            }
+        });
+        PresenceTask { leave_signal, task, in_use }
+    }
+
+    /// Completes if another process turns out to serve with this node's id.
+    pub(super) async fn id_in_use(&mut self) -> IdInUse {
+        match (&mut self.in_use).await {
+            Ok(in_use) => in_use,
+            Err(_task_ended) => std::future::pending().await,
+        }
     }
 
     /// Takes the node out of the list.
@@ -283,61 +299,84 @@ async fn next_change<T>(value: &mut Option<watch::Receiver<T>>) {
 }
 
 /// Keeps the node in the fleet's list of nodes until `leave` completes. `present` shows whether it is in the list.
+///
+/// # Errors
+/// Another process holds the presence, and serves.
 pub(crate) async fn stay_present<S: Store>(
     env: Env,
     fleet: Coordination<S>,
     mut sources: PresenceSources,
     present: watch::Sender<bool>,
     leave: oneshot::Receiver<()>,
-) {
+) -> Result<(), IdInUse> {
     let mut leave = pin!(leave);
+    let question = IdQuestion { env: &env, broadcast: fleet.broadcast(), node: fleet.node() };
     loop {
-        let Some(lease) = unless(&mut leave, announce(&env, &fleet, &mut sources)).await else { return };
+        let Some(announced) = unless(&mut leave, announce(question, &fleet, &mut sources)).await else { return Ok(()) };
+        let lease = announced?;
         present.send_replace(true);
+        let draining = sources.draining.clone();
         tokio::select! {
             () = lease.lost() => {
                 present.send_replace(false);
                 tracing::warn!("presence_lost");
             }
             () = sources.write_changes(&env, &lease) => unreachable!("it never ends"),
+            () = answer_until_drain(question, fleet.owner(), draining) => unreachable!("it never ends"),
             _ = &mut leave => {
                 if !matches!(env.within(env.now() + RELEASE_TIMEOUT, lease.release()).await, Ok(Ok(_))) {
                     tracing::debug!("presence_not_released");
                 }
-                return;
+                return Ok(());
             }
         }
     }
 }
 
-/// Claims the presence lease, and retries until this process holds it.
-async fn announce<S: Store>(env: &Env, fleet: &Coordination<S>, sources: &mut PresenceSources) -> Lease<S> {
-    let mut next_check = env.now();
-    let mut last_deadline = None;
+/// Answers for the node's id. A draining node is silent, so that its replacement can start. It never returns.
+async fn answer_until_drain(question: IdQuestion<'_>, owner: &str, mut draining: Option<watch::Receiver<bool>>) {
+    let drain_begins = async {
+        while !draining.as_ref().is_some_and(|draining| *draining.borrow()) {
+            next_change(&mut draining).await;
+        }
+    };
+    unless(drain_begins, question.answer(owner)).await;
+    std::future::pending().await
+}
+
+/// Claims the presence lease, and retries until this process holds it, or its holder answers.
+async fn announce<S: Store>(
+    question: IdQuestion<'_>,
+    fleet: &Coordination<S>,
+    sources: &mut PresenceSources,
+) -> Result<Lease<S>, IdInUse> {
+    let env = question.env;
+    let retry_delay = || RETRY_DELAY_MAX / 4 + env.jitter(RETRY_DELAY_MAX / 4);
+    // The presence of a crashed process has expired by then.
+    let mut warn_at = Some(env.now() + 2 * fleet.lease_ttl());
     loop {
         match fleet.announce(sources.read_as_metadata()).await {
             Ok(Acquire::Held(lease)) => {
                 tracing::info!(node = fleet.node(), "presence_announced");
-                return lease;
+                return Ok(lease);
             }
-            // Another process holds this node's id. If it has crashed, its lease expires. If the lease's deadline moves
-            // between two checks, that process is alive, and two nodes have one id.
+            // Two processes have started together, or another one took the id while this one was cut off.
             Ok(Acquire::Refused(by)) => {
-                if env.now() >= next_check
-                    && let Ok(leases) = fleet.list("node").await
-                {
-                    let is_own = |lease: &LeaseView| lease.resource.name().strip_prefix("node:") == Some(fleet.node());
-                    let deadline = leases.into_iter().find(is_own).map(|lease| lease.deadline);
-                    if last_deadline.is_some() && deadline > last_deadline {
-                        tracing::error!(node = fleet.node(), %by, "node_id_in_use");
-                    }
-                    next_check = env.now() + fleet.lease_ttl() / 2;
-                    last_deadline = deadline;
+                let retry_at = env.now() + retry_delay();
+                if let Some(in_use) = question.ask(retry_at.since(env.now())).await {
+                    tracing::error!(node = fleet.node(), %by, "node_id_in_use");
+                    return Err(in_use);
                 }
+                if warn_at.take_if(|at| env.now() >= *at).is_some() {
+                    tracing::warn!(node = fleet.node(), %by, "presence_held_elsewhere");
+                }
+                env.sleep_until(retry_at).await;
             }
-            Err(error) => tracing::warn!(%error, "presence_unknown"),
+            Err(error) => {
+                tracing::warn!(%error, "presence_unknown");
+                env.sleep(retry_delay()).await;
+            }
         }
-        env.sleep(RETRY_DELAY_MAX / 4 + env.jitter(RETRY_DELAY_MAX / 4)).await;
     }
 }
 
@@ -404,7 +443,35 @@ mod tests {
         present(1).await;
         assert!(fleet.list("node").await.unwrap()[0].epoch > first, "it is another lease");
         drop(leave);
-        presence.join().await;
+        presence.join().await.unwrap();
         present(0).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn second_process_with_an_id_ends_only_while_the_first_serves() {
+        let fleet = crate::testing::fleet(1);
+        let start = async |draining: &watch::Sender<bool>| {
+            let sources = PresenceSources { draining: Some(draining.subscribe()), ..PresenceSources::default() };
+            let (leave, left) = oneshot::channel();
+            let (known, present) = watch::channel(false);
+            let store = fleet.join("n1").await;
+            (tasks::spawn(stay_present(fleet.env.clone(), store, sources, known, left)), present, leave)
+        };
+        let first_drains = watch::Sender::new(false);
+        let never_drains = watch::Sender::new(false);
+        let (_first, mut present, first_leave) = start(&first_drains).await;
+        present.wait_for(|present| *present).await.unwrap();
+
+        let (duplicate, _, _leave) = start(&never_drains).await;
+        let ended = fleet.env.within(fleet.env.now() + RETRY_DELAY_MAX * 2, duplicate.join()).await;
+        assert!(ended.unwrap().unwrap_err().to_string().contains("serves with the id n1"));
+
+        first_drains.send_replace(true);
+        fleet.env.sleep(WRITE_INTERVAL_MIN).await;
+        let (_replacement, mut present, _leave) = start(&never_drains).await;
+        fleet.env.sleep(Duration::from_secs(300)).await;
+        assert!(!*present.borrow());
+        drop(first_leave);
+        present.wait_for(|present| *present).await.unwrap();
     }
 }

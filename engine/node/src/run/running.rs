@@ -101,7 +101,7 @@ impl<'a> RunningNode<'a> {
         &mut self,
         started: impl FnOnce(&Control),
         stop: impl Future<Output = Duration>,
-    ) -> Result<Instant, BootError> {
+    ) -> Result<Instant, RunError> {
         let api = self.api;
         let control = &self.control;
         let BootedNode { deps, site, .. } = &self.booted;
@@ -117,7 +117,11 @@ impl<'a> RunningNode<'a> {
             std::future::pending::<()>().await;
         };
         let (linger, why) = tokio::select! {
-            ended = &mut self.reconciler => return ended.map(|()| deps.env.now()),
+            ended = &mut self.reconciler => return Ok(ended.map(|()| deps.env.now())?),
+            in_use = self.presence.id_in_use() => {
+                api.drain();
+                return Err(in_use.into());
+            }
             // The panic of a duty propagates here, and ends the node.
             _ = join(serve, self.duties.run()) => unreachable!("it never ends"),
             linger = stop => (linger, "it got a signal".to_owned()),
@@ -140,7 +144,7 @@ impl<'a> RunningNode<'a> {
     }
 
     /// Stops each part before the parts that it uses. `served` is the result of [`RunningNode::serve`].
-    pub(super) async fn stop(self, served: Result<Instant, BootError>) -> Result<(), RunError> {
+    pub(super) async fn stop(self, served: Result<Instant, RunError>) -> Result<(), RunError> {
         let BootedNode { deps: Dependencies { env, local, .. }, broker, monitor, members, .. } = self.booted;
         let control = self.control;
 

@@ -119,6 +119,7 @@ fn start<S: Store>(env: &Env, fleet: &Coordination<S>, runtime: &Runtime, work: 
     let (leave, left) = oneshot::channel();
     let sources = PresenceSources { fixed, status: Some(handle.status()), ..PresenceSources::default() };
     let presence = stay_present(env.clone(), fleet.clone(), sources, watch::Sender::new(false), left);
+    let presence = async { presence.await.unwrap() };
     let host = Host::new(fleet.clone(), deps, options, handle.clone());
     Running { handle, posture, host: tasks::spawn(host.run(async {})), leave, presence: tasks::spawn(presence) }
 }

@@ -2,6 +2,7 @@
 #![cfg(target_os = "linux")]
 
 mod domain;
+mod ids;
 mod lame_duck;
 mod limits;
 mod logins;

@@ -104,6 +104,27 @@ fn token_is_made_once_and_only_its_owner_reads_it() {
 }
 
 #[test]
+fn default_id_in_a_cluster_is_generated_unless_the_node_was_node_0() {
+    let files = Files::new();
+    let id_of = |name: &str, member: &str| {
+        let peers = format!("{{{member} = '127.0.0.1:1', n2 = '127.0.0.1:2', n3 = '127.0.0.1:3'}}");
+        let cluster = format!("{{name = 'fleet', secret = 'a long secret that the nodes share', peers = {peers}}}");
+        files.write(
+            "a.toml",
+            &format!("store.path = '{name}.db'\nstream = {{store_dir = '{name}', cluster = {cluster}}}"),
+        );
+        files.load(Some("a.toml")).unwrap().node
+    };
+    let generated = id_of("a", "n1");
+    assert_ne!(generated, id_of("b", "n1"));
+    assert_eq!(generated, id_of("a", "node-0"));
+    assert_eq!(id_of("grown", "node-0"), "node-0");
+    fs::create_dir(files.dir.path().join("earlier")).unwrap();
+    files.write("earlier/owner", "node node-0 of cluster fleet\n");
+    assert_eq!(id_of("earlier", "n1"), "node-0");
+}
+
+#[test]
 fn paths_begin_at_the_file_and_defaults_in_the_users_directory() {
     let files = Files::new();
     files.write("a.toml", "[store]\npath = \"data/node.db\"\n[stream]\nstore_dir = \"\"\n[node]\nid = \"n1\"\n");

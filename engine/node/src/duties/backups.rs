@@ -12,6 +12,8 @@ use coordproto::fault::Kind;
 use coordproto::posture::gate::Work;
 use engine::tasks::blocking;
 use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 
 use super::{Duty, Parts};
 use crate::cluster::backup::{self, Error, Site, last, transfer};
@@ -65,7 +67,7 @@ pub(crate) async fn run(parts: &Parts) {
         faults.set(Kind::BackupFailing, failure.into_iter().chain(misplaced.clone()));
     };
     let work = || async {
-        if !is_failing.load(Ordering::Relaxed) && until_due(site, every).await {
+        if !is_failing.load(Ordering::Relaxed) && until_due(site, schedule).await {
             attempt().await;
         }
     };
@@ -82,10 +84,20 @@ pub(crate) async fn run(parts: &Parts) {
     unless(retries, duty.take(parts, work)).await;
 }
 
-/// Waits until the fleet's newest backup has this age. Returns `false` if the store does not answer.
-async fn until_due(Site { env, plane, .. }: &Site, every: Duration) -> bool {
+/// Waits until the newest backup is as old as the schedule allows. Returns `false` if the store does not answer.
+async fn until_due(site: &Site, schedule: &Schedule) -> bool {
+    let Site { env, plane, keyring, .. } = site;
+    let every = schedule.every;
     loop {
-        match last::age(env, plane).await {
+        // Another backup of a lone node may lack its key, and so replaces no scheduled one.
+        let age = if keyring.generated_root().is_some() {
+            let directory = schedule.path.clone();
+            let now = env.wall();
+            Ok(blocking(move || age_of_newest(&directory, now)).await)
+        } else {
+            last::age(env, plane).await
+        };
+        match age {
             Ok(Some(age)) if age < every => env.sleep(every - age).await,
             // The next backup repairs a record that is unreadable or from the future.
             Ok(_) | Err(Unknown { cause: Cause::Garbage(_) | Cause::Undecodable(_), .. }) => return true,
@@ -95,6 +107,16 @@ async fn until_due(Site { env, plane, .. }: &Site, every: Duration) -> bool {
             }
         }
     }
+}
+
+/// The age of the newest scheduled backup that is not from the future. `None` also for a directory that cannot be read,
+/// because the next backup creates it or reports the cause.
+fn age_of_newest(directory: &Path, now: Timestamp) -> Option<Duration> {
+    let age = |backup: &PathBuf| {
+        let began = DateTime::strptime(NAME, backup.file_name()?.to_str()?).ok()?;
+        Duration::try_from(TimeZone::UTC.to_datetime(now).duration_since(began)).ok()
+    };
+    named(directory, "").ok()?.iter().rev().find_map(age)
 }
 
 async fn take(site: &Site, schedule: &Schedule) -> Result<(), Error> {
@@ -157,6 +179,17 @@ fn named(directory: &Path, end: &str) -> io::Result<Vec<PathBuf>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn age_is_that_of_the_newest_finished_backup_before_now() {
+        let dir = tempfile::tempdir().unwrap();
+        let now = "2027-01-02T00:00:30Z".parse().unwrap();
+        assert_eq!(age_of_newest(&dir.path().join("absent"), now), None);
+        for name in ["20270101T000000Z", "20270102T000000Z", "20270102T000020Z.0.partial", "29990101T000000Z"] {
+            fs::create_dir(dir.path().join(format!("scheduled-{name}"))).unwrap();
+        }
+        assert_eq!(age_of_newest(dir.path(), now), Some(Duration::from_secs(30)));
+    }
 
     #[tokio::test]
     async fn retention_follows_only_a_verified_backup_and_spares_it_under_any_clock() {

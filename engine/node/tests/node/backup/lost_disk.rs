@@ -79,10 +79,13 @@ async fn backup_of_a_lone_node_restores_after_the_loss_of_its_disk() {
     assert!(told.contains("It has its key"), "{told}");
     node.must(&["restore", text(&monday)], "").await;
     works(&node, &provider).await;
+    node.token = COPIER.to_owned();
+    node.must(&["backup", text(&dir.path().join("recent"))], "").await;
     node.stop().await;
 
-    // The restored key outlasts a restart, and the next backup opens it through the new node's own key.
-    let node = start(dir.path(), "backup = {path = 'scheduled', every_seconds = 1, keep = 100}\n").await;
+    // The restored key outlasts a restart. The recent backup without a key does not postpone the scheduled one, which
+    // opens the restored key through the new node's own.
+    let node = start(dir.path(), "backup.path = 'scheduled'\n").await;
     works(&node, &provider).await;
     node.logged("scheduled_backup_taken", 1).await;
     let second_key = material(&node);

@@ -11,8 +11,8 @@ use super::document::Company;
 use super::fields::COMPANY;
 use super::plan::{Plan, plan};
 use super::problem::{At, Problems};
+use super::redact::Masked;
 use super::shape::Shape;
-use super::template;
 
 /// How many changed fields a preview names.
 pub(super) const FIELDS_MAX: usize = 1_000;
@@ -82,12 +82,18 @@ impl Preview {
         let warnings = company.warnings().iter().map(ToString::to_string).collect();
         let mut preview = Preview { plan, warnings, ..Preview::default() };
         let empty = Value::Object(serde_json::Map::new());
-        preview.compare(Some(&COMPANY), false, (before.or(Some(&empty)), Some(document)), &At::Root);
+        preview.compare(Some(&COMPANY), Masked::None, (before.or(Some(&empty)), Some(document)), &At::Root);
         preview
     }
 
     /// `shape` is `None` for a note, and for a key of a newer build.
-    fn compare(&mut self, shape: Option<&Shape>, secret: bool, (from, to): (Option<&Value>, Option<&Value>), at: &At) {
+    fn compare(
+        &mut self,
+        shape: Option<&Shape>,
+        masked: Masked,
+        (from, to): (Option<&Value>, Option<&Value>),
+        at: &At,
+    ) {
         if from == to {
             return;
         }
@@ -99,15 +105,15 @@ impl Preview {
         match shape {
             Some(Shape::Fields(fields)) if is_both => {
                 for key in keys().into_iter().filter(|key| !fields.iter().any(|field| field.name == *key)) {
-                    self.compare(None, true, part(key), &at.key(key));
+                    self.compare(None, Masked::SECRETS, part(key), &at.key(key));
                 }
                 for field in *fields {
-                    self.compare(Some(&field.shape), secret || field.secret, part(field.name), &at.key(field.name));
+                    self.compare(Some(&field.shape), masked.in_field(field), part(field.name), &at.key(field.name));
                 }
             }
             Some(Shape::Fields(_)) if matches!(at, At::Key(At::Key(At::Root, "roles"), _)) => {}
             Some(Shape::Named(_, of)) if !keys().is_empty() => {
-                keys().into_iter().for_each(|key| self.compare(Some(of), secret, part(key), &at.key(key)));
+                keys().into_iter().for_each(|key| self.compare(Some(of), masked, part(key), &at.key(key)));
             }
             _ if self.fields.len() == FIELDS_MAX => self.fields_more += 1,
             _ => {
@@ -116,7 +122,7 @@ impl Preview {
                     (_, None) => "removed",
                     _ => "changed",
                 };
-                let shown = |value: Option<&Value>| value.filter(|value| is_shown(shape, secret, value)).cloned();
+                let shown = |value: Option<&Value>| value.filter(|value| is_shown(shape, masked, value)).cloned();
                 let path = at.to_string();
                 let change = change.to_owned();
                 self.fields.push(FieldChange { path, change, from: shown(from), to: shown(to) });
@@ -125,10 +131,10 @@ impl Preview {
     }
 }
 
-fn is_shown(shape: Option<&Shape>, secret: bool, value: &Value) -> bool {
+fn is_shown(shape: Option<&Shape>, masked: Masked, value: &Value) -> bool {
     match (shape, value) {
         (Some(Shape::Text(_) | Shape::OneOf(_)), Value::String(text)) => {
-            text.len() <= SHOWN_BYTES_MAX && (!secret || template::is_bare(text))
+            text.len() <= SHOWN_BYTES_MAX && !masked.covers(text)
         }
         (Some(Shape::Count(..)), Value::Number(_)) | (Some(Shape::Flag), Value::Bool(_)) => true,
         _ => false,

@@ -95,16 +95,16 @@ pub fn restore(document: &mut Value, earlier: Option<&Value>) -> Result<(), Prob
 
 /// Which texts of a field are masked.
 #[derive(Clone, Copy)]
-enum Masked {
+pub(super) enum Masked {
     None,
     /// All but those that this function accepts.
     Unless(fn(&str) -> bool),
 }
 
 impl Masked {
-    const SECRETS: Masked = Masked::Unless(template::is_bare);
+    pub(super) const SECRETS: Masked = Masked::Unless(template::is_bare);
 
-    fn in_field(self, field: &Field) -> Masked {
+    pub(super) fn in_field(self, field: &Field) -> Masked {
         if field.secret { Masked::SECRETS } else { field.is_harmless.map_or(self, Masked::Unless) }
     }
 
@@ -112,7 +112,7 @@ impl Masked {
         if harmless::field_name(name) { self } else { Masked::SECRETS }
     }
 
-    fn covers(self, text: &str) -> bool {
+    pub(super) fn covers(self, text: &str) -> bool {
         matches!(self, Masked::Unless(is_harmless) if !is_harmless(text))
     }
 }
@@ -173,8 +173,8 @@ fn put_back(
 ) {
     match (shape, value) {
         (Shape::List(of), Value::Array(items)) => {
-            for (index, item) in items.iter_mut().enumerate() {
-                let earlier = earlier_item(earlier, item, index);
+            let counterparts = counterparts(items, earlier, masked);
+            for (index, (item, earlier)) in items.iter_mut().zip(counterparts).enumerate() {
                 put_back(of, item, earlier, masked, &at.item(index), problems);
             }
         }
@@ -210,8 +210,8 @@ fn put_back_in_free_object(
 ) {
     match (masked, value) {
         (_, Value::Array(items)) => {
-            for (index, item) in items.iter_mut().enumerate() {
-                let earlier = earlier_item(earlier, item, index);
+            let counterparts = counterparts(items, earlier, masked);
+            for (index, (item, earlier)) in items.iter_mut().zip(counterparts).enumerate() {
                 put_back_in_free_object(item, earlier, masked, &at.item(index), problems);
             }
         }
@@ -226,16 +226,30 @@ fn put_back_in_free_object(
     }
 }
 
-/// The counterpart of a list's item: the one that its mask names, or else the one at the same position.
-fn earlier_item<'a>(earlier_list: Option<&'a Value>, item: &Value, index: usize) -> Option<&'a Value> {
-    earlier_list?.get(item.as_str().and_then(masked_index).unwrap_or(index))
+/// For each item of a list, the earlier item that its mask names, or else the one at the same position.
+///
+/// Once a list with a moved mask is applied, the mask's number names another item. So such a mask has no counterpart if
+/// the list otherwise equals the earlier one, or if that item has no mask.
+fn counterparts<'a>(items: &[Value], earlier: Option<&'a Value>, masked: Masked) -> Vec<Option<&'a Value>> {
+    let earlier = earlier.and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
+    let named_index = |item: &Value| item.as_str().and_then(masked_index);
+    let is_applied = items.len() == earlier.len()
+        && items.iter().zip(earlier).all(|(item, earlier)| named_index(item).is_some() || item == earlier);
+    let has_mask = |item: &&Value| item.as_str().is_none_or(|text| masked.covers(text));
+    let counterpart = |(index, item)| match named_index(item) {
+        Some(named) if named != index => earlier.get(named).filter(has_mask).filter(|_| !is_applied),
+        Some(_) | None => earlier.get(index),
+    };
+    items.iter().enumerate().map(counterpart).collect()
 }
 
 fn unmask(value: &mut Value, earlier: Option<&Value>, at: &At, problems: &mut Vec<Problem>) {
     let Some(text) = value.as_str().filter(|text| text.contains(MASK_BEGINS)) else { return };
     match earlier {
         Some(earlier) if text == MASK || masked_index(text).is_some() => *value = earlier.clone(),
-        _ => problems.push(at.problem("a mask, and the earlier revision has no secret here; state the value")),
+        _ => problems.push(at.problem(
+            "a mask, and the earlier revision has no secret here; state the value, or show the document again",
+        )),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::company::{Company, redact, restore};
+use crate::company::{Company, Preview, redact, restore};
 
 /// The document as an answer shows it. The masks must give the document back.
 fn shown(document: &Value) -> Value {
@@ -81,6 +81,42 @@ fn url_with_a_credential_is_masked_for_servers_and_providers() {
     }
 }
 
+/// An operator edits the shown document, and applies it twice. Its numbers are then those of the revision before.
+#[test]
+fn mask_that_has_moved_takes_its_secret_once_and_is_then_refused() {
+    let document = |args: &str| json!({"mcp_servers": {"db": {"args": Vec::from_iter(args.split(','))}}});
+    for (edited, meant) in [
+        ("-v,--token,<redacted 2>,--user,<redacted 4>", "-v,--token,a,--user,b"),
+        ("--host,db,--token,<redacted 2>,--user,<redacted 4>", "--host,db,--token,a,--user,b"),
+        ("--user,<redacted 4>,--token,<redacted 2>", "--user,b,--token,a"),
+        ("--user,<redacted 4>", "--user,b"),
+    ] {
+        let mut applied = document(edited);
+        restore(&mut applied, Some(&document("--token,a,--user,b"))).unwrap();
+        assert_eq!(applied, document(meant));
+        assert!(restore(&mut document(edited), Some(&applied)).is_err(), "{edited}");
+    }
+    let edited_again = "-v,--token,<redacted 2>,--user,<redacted 4>,-q";
+    assert!(restore(&mut document(edited_again), Some(&document("-v,--token,a,--user,b"))).is_err());
+    let mut appended = document("--token,<redacted 2>,-q");
+    restore(&mut appended, Some(&document("--token,a,-q"))).unwrap();
+    assert_eq!(appended, document("--token,a,-q"));
+}
+
+#[test]
+fn plan_shows_neither_the_old_nor_the_new_credential_of_a_url() {
+    let document = |query: &str| {
+        let provider = json!({"base_url": format!("https://llm.example/v1{query}"), "model": "m"});
+        json!({"name": "acme", "providers": {"llm": provider}})
+    };
+    for (before, after) in [("?key=hunter", ""), ("", "?key=hunter")] {
+        let after = document(after);
+        let preview = Preview::after(&document(before), &after, &Company::read(&after).unwrap()).unwrap();
+        let fields = json!(preview.fields).to_string();
+        assert!(fields.contains("llm.example") && !fields.contains("hunter"), "{fields}");
+    }
+}
+
 #[test]
 fn command_with_arguments_is_masked() {
     assert_eq!(shown_server(&json!({"command": "db --password hunter"})), json!({"command": "<redacted>"}));
@@ -98,7 +134,7 @@ fn body_is_shown_without_the_texts_that_it_names_as_credentials() {
 
 #[test]
 fn credential_that_is_a_variable_of_a_shell_is_refused_only_in_a_new_document() {
-    for written in ["$HOOK_SECRET", "%HOOK_SECRET%", "{{ HOOK_SECRET }}", "$(cat secret)"] {
+    for written in ["$HOOK_SECRET", "Bearer $TOKEN", "%HOOK_SECRET%", "{{ HOOK_SECRET }}", "$(cat secret)"] {
         let document = json!({
             "name": "acme",
             "roles": {"ada": {}},

@@ -15,9 +15,13 @@ pub(super) fn add(schemas: &mut Value) {
     company["properties"]["_summary"] =
         json!({"type": "string", "description": "What the change is for, in place of `X-Summary`. It is not stored."});
     name_objects(schemas, "Company", &mut company);
-    // The only secret whose format refuses the mask. Replies have the mask, and a new document may keep it.
-    let url = &mut schemas["CompanyIntegrationRegister"]["properties"]["url"]["pattern"];
-    *url = format!("^<redacted>$|{}", url.as_str().unwrap_or_default()).into();
+    // The format of a URL refuses the mask. Replies have the mask, and a new document may keep it.
+    for (object, field) in
+        [("CompanyIntegrationRegister", "url"), ("CompanyMcpServer", "url"), ("CompanyProvider", "base_url")]
+    {
+        let url = &mut schemas[object]["properties"][field]["pattern"];
+        *url = format!("^<redacted>$|{}", url.as_str().expect("a URL has a pattern")).into();
+    }
 
     let free = |about: &str| json!({"type": "object", "additionalProperties": true, "description": about});
     schemas["CompanyPatch"] = free("A JSON merge patch of the company document. Null removes a key.");

@@ -42,6 +42,9 @@ const POST_FIELDS: [&str; 6] = ["body", "text", "note", "comment", "message", "c
 const AUTHORS: [&str; 3] = ["/sender/login", "/user/username", "/comment/author/accountId"];
 const COMMENTS: [&str; 3] = ["/comment/body", "/review/body", "/object_attributes/note"];
 
+/// Where they name the issue or the pull request of an event.
+const ISSUES: [&str; 5] = ["/issue/number", "/pull_request/number", "/issue/iid", "/merge_request/iid", "/issue/key"];
+
 /// The actions by which GitHub reports a text. Its other events only carry one, such as the body of a labelled issue.
 const WRITING_ACTIONS: [&str; 4] = ["created", "edited", "opened", "submitted"];
 
@@ -69,9 +72,11 @@ struct Post {
     at: Timestamp,
     /// The starts of the texts in its turn's webhooks. The webhook that reports the post may repeat them.
     heard: Arc<BTreeSet<u64>>,
+    /// The issues of its turn's webhooks.
+    issues: Arc<BTreeSet<u64>>,
     /// The echo that its turn answered.
     cause: Option<Report>,
-    /// The webhook that has reported it. A later one with the same text is someone else's.
+    /// The last webhook that has reported it. A service may do that twice, but the same text of another author is no report.
     report: Option<Report>,
 }
 
@@ -98,7 +103,9 @@ impl Loops {
             return;
         }
         let webhooks = Vec::from_iter(deliveries.iter().filter(|one| one.from.starts_with("webhook:")));
-        let heard = BTreeSet::from_iter(webhooks.iter().flat_map(|one| texts_in(&body_of(one))).map(|text| text.start));
+        let bodies = Vec::from_iter(webhooks.iter().map(|one| body_of(one)));
+        let issues = Arc::new(BTreeSet::from_iter(bodies.iter().filter_map(issue_of)));
+        let heard = BTreeSet::from_iter(bodies.iter().flat_map(texts_in).map(|text| text.start));
         let remembered = Arc::new(BTreeSet::from_iter(heard.iter().copied().take(REMEMBERED_HEARD)));
         let ids = BTreeSet::from_iter(webhooks.iter().map(|one| digest(&one.id)));
         let seat = digest(&seat);
@@ -110,7 +117,8 @@ impl Loops {
         for text in written {
             // A text that the agent only passes on is its sender's, who may repeat it.
             if !heard.contains(&text.start) || echoed.contains(&text.start) {
-                posts.push_back(Post { seat, text, at: now, heard: remembered.clone(), cause, report: None });
+                let heard = remembered.clone();
+                posts.push_back(Post { seat, text, at: now, heard, issues: issues.clone(), cause, report: None });
             }
         }
         let excess = posts.len().saturating_sub(REMEMBERED_POSTS);
@@ -121,12 +129,9 @@ impl Loops {
     pub(crate) fn judge(&self, seat: &str, webhook: &Delivery) -> Option<Echo> {
         let seat = digest(&seat);
         let delivery = digest(&webhook.id);
-        let may_be_reported = |post: &Post| {
-            post.seat == seat
-                && post.report.is_none_or(|report| report.delivery == delivery)
-                && webhook.at.duration_since(post.at).unsigned_abs() < LOOP_WINDOW
-        };
-        if !self.posts.lock().iter().any(may_be_reported) {
+        let is_recent =
+            |post: &Post| post.seat == seat && webhook.at.duration_since(post.at).unsigned_abs() < LOOP_WINDOW;
+        if !self.posts.lock().iter().any(is_recent) {
             return None;
         }
         let body = body_of(webhook);
@@ -135,6 +140,9 @@ impl Loops {
         if author.is_some() && body["action"].as_str().is_some_and(|action| !WRITING_ACTIONS.contains(&action)) {
             return None;
         }
+        let is_same_sender =
+            |report: Report| report.delivery == delivery || author.is_some() && report.author == author;
+        let may_be_reported = |post: &Post| is_recent(post) && post.report.is_none_or(is_same_sender);
         let comment = author.and(text_at(COMMENTS)).and_then(Text::of).and_then(|text| text.whole);
         let carried = BTreeSet::from_iter(texts_in(&body).into_iter().map(|text| text.start));
 
@@ -147,10 +155,18 @@ impl Loops {
         };
         let reported =
             posts.iter_mut().filter(|post| may_be_reported(post) && (is_comment(post) || is_only_news(post)));
-        let post = reported.max_by_key(|post| (post.report.is_some(), is_comment(post)))?;
+        let post =
+            reported.max_by_key(|post| (post.report.is_some_and(|it| it.delivery == delivery), is_comment(post)))?;
         let depth = 1 + post.cause.filter(|cause| cause.author == author).map_or(0, |cause| cause.depth);
         post.report = Some(Report { delivery, author, depth });
-        if is_comment(post) { Some(Echo::OwnComment) } else { (depth >= LOOP_DEPTH).then_some(Echo::Loop) }
+        // On another issue than the agent's, a person may have written the same.
+        let is_elsewhere =
+            issue_of(&body).is_some_and(|issue| !post.issues.is_empty() && !post.issues.contains(&issue));
+        if is_comment(post) && !is_elsewhere {
+            Some(Echo::OwnComment)
+        } else {
+            (depth >= LOOP_DEPTH).then_some(Echo::Loop)
+        }
     }
 
     /// Forgets the post that a webhook reports. The webhook then counts as an ordinary one.
@@ -180,6 +196,10 @@ impl Text {
 /// Null for a body that is not JSON.
 fn body_of(webhook: &Delivery) -> Value {
     serde_json::from_str(words::split(&webhook.text).1).unwrap_or_default()
+}
+
+fn issue_of(body: &Value) -> Option<u64> {
+    ISSUES.iter().find_map(|pointer| body.pointer(pointer)).map(|issue| digest(&issue.to_string()))
 }
 
 /// The texts in the fields that may have a post.
@@ -248,6 +268,30 @@ mod tests {
         for script in senders {
             assert_eq!(first_echo(script), Some((1, Echo::OwnComment)));
         }
+    }
+
+    /// GitHub reports a review as `submitted`, and then as `edited`.
+    #[test]
+    fn comment_is_the_agents_own_in_each_of_its_reports_and_only_on_its_issue() {
+        let loops = Loops::default();
+        let at = Timestamp::UNIX_EPOCH;
+        let webhook = |id: &str, author: &str, issue: u32, text: &str| {
+            let body =
+                json!({"sender": {"login": author}, "pull_request": {"number": issue}, "review": {"body": text}});
+            Delivery { id: id.to_owned(), from: "webhook:code".into(), text: format!("Event: review\n{body}"), at }
+        };
+        for turn in [1, 2] {
+            loops.note_call(
+                "ada",
+                &[webhook("asked", "eve", 11, "Why?")],
+                &json!({"body": long(turn)}).to_string(),
+                at,
+            );
+        }
+        for id in ["submitted", "edited"] {
+            assert_eq!(loops.judge("ada", &webhook(id, "bot", 11, &long(1))), Some(Echo::OwnComment), "{id}");
+        }
+        assert_eq!(loops.judge("ada", &webhook("elsewhere", "carol", 12, &long(2))), None);
     }
 
     #[test]

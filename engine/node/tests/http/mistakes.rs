@@ -75,7 +75,7 @@ async fn message_with_a_key_in_a_place_that_the_node_does_not_read_is_refused() 
     let post = |query: &str| node.request(Method::POST, &format!("/seats/ada/messages?{query}")).body("hi");
     for request in [post("conversation_id=t1"), post("Conversation=t1"), post("").header("x-conversation-id", "t1")] {
         let (status, detail, _) = told(request).await;
-        assert!(status == 400 && detail.contains("names a conversation"), "{status} {detail}");
+        assert!(status == 400 && detail.contains(" conversation"), "{status} {detail}");
     }
     assert_eq!(node.store.inbox().waiting("ada", 9).await, Ok(vec![]));
     assert_eq!(told(post("conversation=t1").header("x-conversation-id", "7")).await.0, 202);

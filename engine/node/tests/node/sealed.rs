@@ -141,7 +141,11 @@ async fn lone_node_without_a_setting_stores_no_plain_word() {
     let (file, key) = (fleet.home(0).join("node.db.key"), key_of_secret(&node).await);
     let written = fs::read_to_string(&file).unwrap();
     assert!(written.contains(&key) && fs::metadata(&file).unwrap().permissions().mode() & 0o777 == 0o600);
-    assert!(node.read("log").contains("a restore of a backup needs this file"), "{}", node.read("log"));
+    assert!(
+        node.read("log").contains(&format!("A restore needs the key in {}", file.display())),
+        "{}",
+        node.read("log")
+    );
     stop(node).await;
 
     // A command finds the key while the node is stopped.

@@ -159,6 +159,7 @@ mod tests {
         for (kind, body) in [
             (FORM, "a conversation about a text"),
             (FORM, "text"),
+            (FORM, "See https://x.test/a?b=1&conversation=5 please"),
             (FORM, r#"["a", "b", "c"]"#),
             (FORM, r#"{"order": {"text": "hi"}}"#),
             ("text/plain", "text=hi"),

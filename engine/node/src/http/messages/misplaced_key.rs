@@ -38,6 +38,10 @@ pub(in crate::http) fn check_headers(headers: &HeaderMap) -> Result<(), ApiError
 }
 
 fn form_has_key(form: &str) -> bool {
+    // A sentence may quote a URL with such a parameter.
+    if form.split_once('=').is_some_and(|(first_name, _)| first_name.trim().contains([' ', '/'])) {
+        return false;
+    }
     let fields = form.split('&').filter(|field| field.contains('='));
     let mut decoded = fields.flat_map(|field| form_urlencoded::parse(field.as_bytes()));
     // Some frameworks nest fields, as in `message[conversation]`.

@@ -38,6 +38,8 @@ const SLACK_THREAD: [&[&str]; 2] = [
 ];
 const GITHUB_ISSUE: [&[&str]; 2] =
     [&["/repository/full_name"], &["/issue/number", "/pull_request/number", "/discussion/number"]];
+const STRIPE_CUSTOMER: &[&str] = &["/data/object/customer", "/data/object/id", "/related_object/id"];
+const SHOPIFY_CUSTOMER: &[&str] = &["/customer/id", "/customer_id", "/id"];
 
 /// The key of a webhook with this text. `None` stands for the seat's shared history.
 pub(crate) fn of(company: &Company, hook: &Hook, text: &str) -> Option<ConversationKey> {
@@ -46,9 +48,16 @@ pub(crate) fn of(company: &Company, hook: &Hook, text: &str) -> Option<Conversat
     let values = match (&integration.conversation, integration.scheme) {
         (Some(KeySource::Shared), _) => return None,
         (Some(source), _) => values(source, text),
-        (None, Scheme::Slack) => slack_channel(hook, text).map(|channel| vec![channel]),
-        // A sender of the operator's own may sign in the same way, and lack the service's fields.
-        (None, scheme) => Some(default_values(scheme, hook, text)?),
+        (None, Scheme::Slack) => slack_values(hook, text),
+        // This scheme is the default, so a sender of the operator's own has it too.
+        (None, Scheme::Github) if first(text, &["/sender/login", "/repository/full_name"]).is_none() => return None,
+        (None, Scheme::Github) => github_values(hook, text),
+        (None, Scheme::Gitlab) => gitlab_values(hook, text),
+        (None, Scheme::Jira) => jira_values(text),
+        // The object may be the customer itself, or a guest's payment or order.
+        (None, Scheme::Stripe) => first(text, STRIPE_CUSTOMER).map(|customer| vec![customer]),
+        (None, Scheme::Shopify) => first(text, SHOPIFY_CUSTOMER).map(|customer| vec![customer]),
+        (None, _) => return None,
     };
     Some(values.map_or_else(|| alone(hook), |values| ConversationKey::derived(name, &values)))
 }
@@ -70,24 +79,34 @@ fn values(source: &KeySource, body: &str) -> Option<Vec<String>> {
     }
 }
 
-/// The channel of an event, or of a slash command, which is a form. An event outside any channel belongs to its user.
-fn slack_channel(hook: &Hook, body: &str) -> Option<String> {
-    let of_command = || hook.is_form.then(|| form::fields(&hook.body)?.remove("channel_id")).flatten();
-    first(body, SLACK_CHANNEL).or_else(of_command).or_else(|| first(body, &["/event/user", "/user/id"]))
+/// The channel of an event, or else its user. A slash command is a form, and the others in its channel do not see it.
+fn slack_values(hook: &Hook, body: &str) -> Option<Vec<String>> {
+    if let Some(value) = first(body, SLACK_CHANNEL).or_else(|| first(body, &["/event/user", "/user/id"])) {
+        return Some(vec![value]);
+    }
+    let mut fields = hook.is_form.then(|| form::fields(&hook.body)).flatten()?;
+    Some(vec![fields.remove("channel_id")?, fields.remove("user_id")?])
 }
 
-/// The issue or the customer that an event of a known service is about.
-fn default_values(scheme: Scheme, hook: &Hook, body: &str) -> Option<Vec<String>> {
-    let only = |places| first(body, places).map(|value| vec![value]);
-    match scheme {
-        Scheme::Github => values(&KeySource::GithubIssue, body).or_else(|| only(GITHUB_ISSUE[0])),
-        Scheme::Gitlab => gitlab_values(hook, body),
-        Scheme::Jira => only(&["/issue/key"]),
-        // The object may be the customer itself, or a guest's payment or order.
-        Scheme::Stripe => only(&["/data/object/customer", "/data/object/id"]),
-        Scheme::Shopify => only(&["/customer/id", "/id"]),
-        _ => None,
+/// The issue, or else the repository and the kind of event. Security alerts must not reach the reply to a public comment.
+fn github_values(hook: &Hook, body: &str) -> Option<Vec<String>> {
+    if let Some(issue) = values(&KeySource::GithubIssue, body) {
+        return Some(issue);
     }
+    let mut values = vec![first(body, GITHUB_ISSUE[0])?];
+    values.extend(hook.event.clone());
+    // Each advisory has its own reporter.
+    values.extend(at(body, "/repository_advisory/ghsa_id"));
+    Some(values)
+}
+
+/// The issue. An internal or restricted comment is hidden from some of its readers.
+fn jira_values(body: &str) -> Option<Vec<String>> {
+    let mut values = vec![at(body, "/issue/key")?];
+    if json_at(body, "/comment/jsdPublic") == Some("false") || at(body, "/comment/visibility/value").is_some() {
+        values.push("internal".to_owned());
+    }
+    Some(values)
 }
 
 /// The project, and the issue or merge request. GitLab numbers those two kinds apart.
@@ -158,6 +177,8 @@ mod tests {
     fn event_of_a_known_service_has_the_key_of_its_channel_issue_or_customer() {
         let repository = json!({"full_name": "a/b"});
         let project = json!({"path_with_namespace": "a/b"});
+        let advisory = json!({"repository": repository, "repository_advisory": {"ghsa_id": "GHSA-1"}});
+        let jira = |comment| json!({"issue": {"key": "HELP-7"}, "comment": comment});
         let seven = json!({"iid": 7, "number": 7});
         let gitlab = |kind: &str, object: &str| json!({"project": project, "object_kind": kind, object: seven});
         for (scheme, event, body, key) in [
@@ -166,14 +187,23 @@ mod tests {
             ("slack", "", json!({"type": "view_submission", "user": {"id": "U1"}}), Some("i:U1")),
             ("slack", "", json!({}), Some("i/alone:hook-1")),
             ("github", "", json!({"repository": repository, "issue": seven}), Some("i:a/b:7")),
-            ("github", "", json!({"repository": repository}), Some("i:a/b")),
+            ("github", "push", json!({"repository": repository}), Some("i:a/b:push")),
+            ("github", "report", advisory, Some("i:a/b:report:GHSA-1")),
+            ("github", "sponsorship", json!({"sender": {"login": "eve"}}), Some("i/alone:hook-1")),
             ("github", "", json!({"text": "The build failed."}), None),
             ("gitlab", "", gitlab("issue", "object_attributes"), Some("i:a/b:issue:7")),
             ("gitlab", "", gitlab("note", "issue"), Some("i:a/b:issue:7")),
             ("gitlab", "Confidential Note Hook", gitlab("note", "issue"), Some("i:a/b:issue:7:confidential")),
             ("gitlab", "", gitlab("note", "merge_request"), Some("i:a/b:merge_request:7")),
             ("gitlab", "", gitlab("pipeline", "object_attributes"), Some("i:a/b")),
-            ("jira", "", json!({"issue": {"key": "HELP-7"}}), Some("i:HELP-7")),
+            ("gitlab", "System Hook", json!({"email": "eve@example.com"}), Some("i/alone:hook-1")),
+            ("jira", "", jira(json!({"jsdPublic": true})), Some("i:HELP-7")),
+            ("jira", "", jira(json!({"jsdPublic": false})), Some("i:HELP-7:internal")),
+            ("jira", "", jira(json!({"visibility": {"value": "Administrators"}})), Some("i:HELP-7:internal")),
+            ("jira", "", json!({"comment": {"body": "hi"}}), Some("i/alone:hook-1")),
+            ("stripe", "", json!({"related_object": {"id": "acct_1"}}), Some("i:acct_1")),
+            ("shopify", "", json!({"customer_id": 65}), Some("i:65")),
+            ("shopify", "", json!({"customerId": "gid://shopify/Customer/65"}), Some("i/alone:hook-1")),
             ("stripe", "", json!({"data": {"object": {"id": "ch_1", "customer": "cus_1"}}}), Some("i:cus_1")),
             ("stripe", "", json!({"data": {"object": {"id": "ch_1", "customer": null}}}), Some("i:ch_1")),
             ("shopify", "", json!({"id": 1, "customer": {"id": 2}}), Some("i:2")),
@@ -191,9 +221,9 @@ mod tests {
     }
 
     #[test]
-    fn slash_command_belongs_to_its_channel() {
-        let hook = Hook { is_form: true, body: "channel_id=D1&text=hi".into(), ..Hook::default() };
-        assert_eq!(slack_channel(&hook, "channel_id=D1\ntext=hi").as_deref(), Some("D1"));
+    fn slash_command_belongs_to_its_user_in_its_channel() {
+        let hook = Hook { is_form: true, body: "channel_id=C1&user_id=U1&text=hi".into(), ..Hook::default() };
+        assert_eq!(slack_values(&hook, "channel_id=C1\nuser_id=U1\ntext=hi").unwrap(), ["C1", "U1"]);
     }
 
     /// `Müller` and `Möller` in Latin-1 both read as this.

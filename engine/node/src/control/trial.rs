@@ -138,7 +138,7 @@ impl SharedControl {
         };
         let Some(KeptRecord { was, body }) = copy else { return Ok(None) };
         let Ok(content) = Content::open(&self.deps.keyring, &body) else { return Ok(None) };
-        let earlier = UndoTarget { revision_id: was.revision, summary: content.summary.clone() };
+        let earlier = UndoTarget { revision_id: was.revision, summary: content.summary };
         *self.undo_target.lock() = Some(KnownUndoTarget { activation: current.clone(), earlier: earlier.clone() });
         Ok(Some(earlier))
     }

@@ -143,7 +143,7 @@ impl Loops {
         let is_same_sender =
             |report: Report| report.delivery == delivery || author.is_some() && report.author == author;
         let may_be_reported = |post: &Post| is_recent(post) && post.report.is_none_or(is_same_sender);
-        let comment = author.and(text_at(COMMENTS)).and_then(Text::of).and_then(|text| text.whole);
+        let comment = text_at(COMMENTS).filter(|_| author.is_some()).and_then(Text::of).and_then(|text| text.whole);
         let carried = BTreeSet::from_iter(texts_in(&body).into_iter().map(|text| text.start));
 
         let mut posts = self.posts.lock();

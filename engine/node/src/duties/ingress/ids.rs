@@ -24,8 +24,9 @@ pub(super) async fn keep_apart(plane: &Plane, webhooks: &mut [Verified<'_>]) {
                 None
             }
         };
-        let first =
-            conversations.entry(webhook.delivery_id.clone()).or_insert_with(|| stored.or(webhook.conversation.clone()));
+        let first = conversations
+            .entry(webhook.delivery_id.clone())
+            .or_insert_with(|| stored.or_else(|| webhook.conversation.clone()));
         if *first != webhook.conversation
             && let Some(scoped_id) = &webhook.scoped_id
         {

@@ -11,6 +11,9 @@ use crate::env::{Env, Instant};
 /// Longer than an election. One takes up to 9 s, and a split vote needs a second one.
 pub const OVER_WITHIN: Duration = Duration::from_secs(20);
 
+/// A write is sent again early only while more than its usual 5 s are left.
+const SUCCESSOR_WITHIN: Duration = Duration::from_secs(6);
+
 tokio::task_local! {
     static UNTIL: Option<Instant>;
     static BY_QUORUM: ();
@@ -20,6 +23,12 @@ tokio::task_local! {
 /// Runs `work`, and lets it wait [`OVER_WITHIN`] for a leader. See [`wait_until`].
 pub fn wait<F: Future>(env: &Env, work: F) -> impl Future<Output = F::Output> + use<F> {
     wait_until(Some(env.now() + OVER_WITHIN), work)
+}
+
+/// Runs `work`, and lets it outlast a leader that steps down, but not an election. That leader drops the writes under way,
+/// which would otherwise wait for their whole deadline. For a caller that repeats unknown calls by itself.
+pub fn wait_for_successor<F: Future>(env: &Env, work: F) -> impl Future<Output = F::Output> + use<F> {
+    wait_until(Some(env.now() + SUCCESSOR_WITHIN), work)
 }
 
 /// Runs `work`. Up to `until`, its reads of single records and its conditional writes go on without a leader or a connection.

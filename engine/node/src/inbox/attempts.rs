@@ -9,6 +9,7 @@ use coordproto::record::journal::Turn;
 use coordproto::record::outcome::Outcome;
 use coordproto::wait::Reason;
 use engine::backoff::Backoff;
+use engine::election;
 
 use super::{Held, Shared};
 use crate::support::race::unless;
@@ -70,7 +71,9 @@ impl Attempts {
     /// Counts an attempt as failed, in case it ends this process. A second call for one attempt changes nothing.
     pub(super) async fn begin(&mut self, held: &Held<'_>, first: &str) -> Result<(), Error> {
         // After an unknown, the same number counts once.
-        held.counts.begin(first, *self.running.get_or_insert_with(|| held.shared.env.random())).await
+        let env = &held.shared.env;
+        let number = *self.running.get_or_insert_with(|| env.random());
+        election::wait_for_successor(env, held.counts.begin(first, number)).await
     }
 
     /// As [`Attempts::begin`], when the mark is due. It tries again until the attempt is over.
@@ -134,7 +137,9 @@ impl Attempts {
     async fn spare(&mut self, held: &Held<'_>) {
         let Some(number) = self.running.take() else { return };
         let failed = |error| tracing::warn!(seat = held.seat.handle(), %error, "turn_not_recorded");
-        Backoff::default().retry(&held.shared.env, || held.counts.spare(number), failed).await;
+        let env = &held.shared.env;
+        let spare = || election::wait_for_successor(env, held.counts.spare(number));
+        Backoff::default().retry(env, spare, failed).await;
     }
 
     fn settle(&mut self, held: &Held<'_>) {

@@ -9,7 +9,7 @@ use coordproto::record::outcome::Outcome;
 use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::slots::table::Row;
-use engine::tasks;
+use engine::{election, tasks};
 use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 
@@ -51,7 +51,8 @@ impl Removals {
             if later {
                 plane.bursts().next_step().await;
             }
-            Backoff::default().retry(&env, || conclude(&plane, &rows, &outcome), failed).await;
+            let store_outcome = || election::wait_for_successor(&env, conclude(&plane, &rows, &outcome));
+            Backoff::default().retry(&env, store_outcome, failed).await;
             drop((stores, outcome));
             if later {
                 unless(held, plane.bursts().next_second()).await;

@@ -10,7 +10,7 @@ use coordproto::record::journal::{self, Entry, Turn};
 use coordproto::record::outcome::{End, Outcome};
 use coordproto::wait::Reason;
 use engine::backoff::Backoff;
-use engine::election::confirm_absence;
+use engine::election::{self, confirm_absence};
 use engine::env::Env;
 use engine::slots::table::Row;
 use futures_util::future::{try_join, try_join_all};
@@ -281,7 +281,7 @@ impl<'a> Journal<'a> {
     ) -> Result<T, Error> {
         let mut retry = Backoff::default();
         loop {
-            match write().await {
+            match election::wait_for_successor(self.env, write()).await {
                 Err(Error::Unknown(unknown)) => {
                     tracing::warn!(seat = self.seat.handle(), error = %unknown, "turn_not_recorded");
                     self.waits.set(self.seat.handle(), Reason::Store, &unknown.to_string());

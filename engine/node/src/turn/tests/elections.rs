@@ -82,8 +82,11 @@ async fn turn_without_a_leader_of_the_histories_ends_after_its_exchange_is_store
         let _writes = fleet.befall("histories", Verb::Put, fault);
         fleet.send(&["a"]).await;
         let holder = fleet.holder(1, &company(&provider.url)).await;
-        holder.waits_for(&fleet, Reason::Store).await;
-        fleet.store.choose(|_| Fault::None);
+        // The holder reads back a write whose reply was lost, and goes on.
+        if fault == Fault::DropRequest {
+            holder.waits_for(&fleet, Reason::Store).await;
+            fleet.store.choose(|_| Fault::None);
+        }
         assert_eq!(fleet.outcome("a").await.end, End::Done);
         assert_eq!((fleet.replies_in_history().await, provider.requests().len()), (vec!["yes".to_owned()], 1));
     }

@@ -245,12 +245,17 @@ pub async fn no_fault_breaks_the_fence<S: Store>(t: Fixture<S>) {
             tasks::spawn(async move {
                 let leases = Leases::open(env.clone(), &store, &config).await.expect("the buckets open");
                 let faults = Faulty::seeded(store, env.clone(), odds);
-                let faulty = Leases::open(env.clone(), &faults, &config).await;
-                // Opening may meet a fault too, and then returns unknown.
-                let faulty = match faulty {
-                    Ok(faulty) => faulty,
-                    Err(error) => return assert!(error.to_string().contains("unknown"), "{error}"),
-                };
+                // Opening may meet a fault too, and then returns unknown. The worker tries again, so that all six claim.
+                let faulty = eventually(&env, "an opening meets no fault", || async {
+                    match Leases::open(env.clone(), &faults, &config).await {
+                        Ok(faulty) => Some(faulty),
+                        Err(error) => {
+                            assert!(error.to_string().contains("unknown"), "{error}");
+                            None
+                        }
+                    }
+                })
+                .await;
                 let ask = LeaseRequest::new(resource(&name), format!("n{worker}:1"), leases.lease_ttl());
                 for _ in 0..40 {
                     match faulty.claim(&ask).await {

@@ -62,6 +62,28 @@ impl View {
     }
 }
 
+/// Whether a member with an empty store may join the brokers that gave these views, in a cluster of `members`.
+///
+/// Empty replicas vote for each other. So a majority of the members must work without the new one, and half of each stream's
+/// replicas must have reached the `earlier` views. Every majority of a stream then includes one of those.
+pub fn can_fill_empty_member(members: usize, earlier: &[View], present: &[View]) -> bool {
+    // A broker without a leader of the cluster may not know the replicas of its streams yet.
+    let knows_leader = |view: &&View| view.meta.as_ref().is_some_and(|meta| meta.leader.is_some());
+    let has_majority = |views: &[View]| views.iter().filter(knows_leader).count() > members / 2;
+    let is_safe = |stream: &Stream| {
+        let replicas_in = |views| replicas_of(&stream.name, views);
+        let size = replicas_in(present).map(|replica| replica.group.replicas.len() + 1).max().unwrap_or(1);
+        let reached = replicas_in(earlier).map(Stream::last_seq).max().unwrap_or(0);
+        let current = replicas_in(present).filter(|replica| replica.last_seq() >= reached).count();
+        current >= size.div_ceil(2)
+    };
+    has_majority(earlier) && has_majority(present) && earlier.iter().flat_map(View::streams).all(is_safe)
+}
+
+fn replicas_of<'a>(stream: &'a str, views: &'a [View]) -> impl Iterator<Item = &'a Stream> {
+    views.iter().flat_map(View::streams).filter(move |replica| replica.name == stream)
+}
+
 /// A stream, as one broker sees it.
 #[derive(Clone, Debug, Deserialize)]
 #[non_exhaustive]
@@ -219,6 +241,47 @@ mod tests {
             let linked = |a: &str, b: &str| format!("{a}{b}") != cut;
             assert_eq!(may_fail(size, &names(sound), linked), expected, "{sound} of {size} without {cut}");
         }
+    }
+
+    /// The view of a member that knows the cluster's leader. It has one of `size` replicas of a stream, or none.
+    fn view_with(size: usize, last_seq: Option<u64>) -> View {
+        let others = vec![serde_json::json!({"name": "other", "current": false, "active": 0}); size - 1];
+        let stream = |last_seq: u64| serde_json::json!({"name": "s", "cluster": {"replicas": others}, "state": {"last_seq": last_seq}});
+        let account = serde_json::json!({"stream_detail": Vec::from_iter(last_seq.map(stream))});
+        let view = serde_json::json!({"meta_cluster": {"leader": "a"}, "account_details": [account]});
+        serde_json::from_value(view).unwrap()
+    }
+
+    #[test]
+    fn empty_member_joins_only_where_empty_replicas_cannot_outvote_the_rest() {
+        for (members, size, replicas, expected) in [
+            (3, 3, &[Some(7), Some(7)][..], true),
+            (3, 3, &[Some(7)], false),
+            // The second member has lost its disk too, and has not been filled yet.
+            (3, 3, &[Some(7), None], false),
+            (3, 3, &[Some(7), Some(2)], false),
+            (3, 2, &[Some(7), None], true),
+            (3, 1, &[Some(7), None], true),
+            (5, 5, &[Some(7), Some(7), Some(7)], true),
+            (5, 5, &[Some(7), Some(7), Some(2)], false),
+            (5, 3, &[Some(7), Some(7), None], true),
+            // Most members are sound, but two replicas of this stream are gone.
+            (5, 3, &[Some(7), None, None], false),
+            // A silent member may have the last replica of a stream that these two lack.
+            (5, 3, &[Some(7), Some(7)], false),
+        ] {
+            let views = Vec::from_iter(replicas.iter().map(|last_seq| view_with(size, *last_seq)));
+            assert_eq!(can_fill_empty_member(members, &views, &views), expected, "{members} {size} {replicas:?}");
+        }
+    }
+
+    #[test]
+    fn empty_member_joins_beside_writes_but_not_without_a_leader() {
+        let earlier = [view_with(3, Some(9)), view_with(3, Some(7))];
+        let mut present = [view_with(3, Some(20)), view_with(3, Some(9))];
+        assert!(can_fill_empty_member(3, &earlier, &present));
+        present[1].meta = Some(Group::default());
+        assert!(!can_fill_empty_member(3, &earlier, &present));
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod join;
 pub(crate) mod presence;
 mod pulse;
 mod reload;
+mod roll_call;
 mod running;
 mod seat;
 pub(crate) mod supervised;

@@ -18,6 +18,8 @@ use crate::env::Env;
 pub(super) const BRINGS_DATA: &str = "crewlet-brings-data";
 /// The tag of a server that has started without its damaged records.
 pub(super) const ACCEPTED_LOSS: &str = "crewlet-accepted-loss";
+/// The tag of a server that runs without a store, because its member has none yet.
+pub(super) const EMPTY_STORE: &str = "crewlet-empty-store";
 
 /// How long a request may take. The meta leader waits 4 s for the leaders of the streams.
 const ASK_WITHIN: Duration = Duration::from_secs(6);
@@ -31,6 +33,18 @@ pub struct Membership {
     user: Access,
     system: Access,
     env: Env,
+}
+
+/// What a member's server says about its store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemberTags {
+    /// It has records from its time alone that the cluster still lacks.
+    pub brings_data: bool,
+    /// It has started without its damaged records, and the cluster has had no leaders since.
+    pub has_accepted_loss: bool,
+    /// It has no store, and waits until it may create one.
+    pub has_empty_store: bool,
 }
 
 /// A reply of a server's monitoring.
@@ -163,27 +177,20 @@ impl Membership {
         reply.map(drop).map_err(|unknown| Unknown::in_flight("remove member", peer_id, unknown.cause))
     }
 
-    /// Whether this member has records from its time alone that the cluster still lacks.
+    /// What this member's server says about its store.
     ///
     /// # Errors
-    /// Unknown, if its server does not reply in time.
-    pub async fn brings_data(&self, member: &str, within: Duration) -> Result<bool, Unknown> {
-        self.has_tag(member, BRINGS_DATA, within).await
-    }
-
-    /// Whether this member has started without its damaged records, and the cluster has had no leaders since.
-    ///
-    /// # Errors
-    /// Unknown, if its server does not reply in time.
-    pub async fn has_accepted_loss(&self, member: &str) -> Result<bool, Unknown> {
-        self.has_tag(member, ACCEPTED_LOSS, ASK_WITHIN).await
-    }
-
-    async fn has_tag(&self, member: &str, wanted: &str, within: Duration) -> Result<bool, Unknown> {
+    /// Unknown, if that server does not reply in time.
+    pub async fn tags(&self, member: &str, within: Duration) -> Result<MemberTags, Unknown> {
         let selection = Selection { server_name: member, exact_match: true };
         let reply: Monitored<IgnoredAny> =
             self.ask(&self.system, "$SYS.REQ.SERVER.PING.ROUTEZ", &selection, within).await?;
-        Ok(reply.server.tags.iter().any(|tag| tag == wanted))
+        let has = |wanted: &str| reply.server.tags.iter().any(|tag| tag == wanted);
+        Ok(MemberTags {
+            brings_data: has(BRINGS_DATA),
+            has_accepted_loss: has(ACCEPTED_LOSS),
+            has_empty_store: has(EMPTY_STORE),
+        })
     }
 
     /// Whether this bucket has ever stored a record.

@@ -63,7 +63,7 @@ pub use damage::Damage;
 pub use disk_probe::DiskProbe;
 pub use join::JoinCredential;
 pub use member::Member;
-pub use membership::Membership;
+pub use membership::{MemberTags, Membership};
 pub use node::{NodeBroker, NodeSettings};
 pub use node_settings::{ClusterSettings, RouteTls, SECRET_BYTES_MIN};
 pub use owner::{LoneData, is_directory_of};

@@ -164,6 +164,7 @@ impl NodeBroker {
             passwords,
             previous_secret: previous_secret.filter(|_| cluster.is_some()),
             without_store,
+            has_empty_store: joining.has_empty_store,
             cluster,
         };
         let config = file.path();

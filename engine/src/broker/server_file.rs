@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::config::{Config, Passwords};
 use super::kept::keep;
-use super::membership::{ACCEPTED_LOSS, BRINGS_DATA, Membership};
+use super::membership::{ACCEPTED_LOSS, BRINGS_DATA, EMPTY_STORE, Membership};
 use super::node_settings::{ClusterSettings, route_password};
 use super::secret::Secret;
 use super::system::System;
@@ -28,7 +28,7 @@ const DIAL_FOR: Duration = Duration::from_secs(2);
 /// The connections of a whole link: nats-server's pool of three, and one for the system account.
 const CONNECTIONS: usize = 4;
 
-/// How long a new member without any route waits to be dialled.
+/// How long a new member waits to be dialled.
 const WAIT_FOR_OTHERS: Duration = Duration::from_secs(10);
 
 /// How a node joins its cluster, beyond [`ClusterSettings`].
@@ -37,10 +37,12 @@ const WAIT_FOR_OTHERS: Duration = Duration::from_secs(10);
 pub struct Joining {
     /// The secret before a rotation. The server dials with it where the current one fails, and never accepts it.
     pub previous_secret: Option<Secret>,
-    /// Whether the other members must wait for this node's records, see [`Membership::brings_data`].
+    /// Whether the other members must wait for this node's records, see [`Membership::tags`].
     pub brings_data: bool,
     /// Whether a member only connects to the others, and leaves its records unopened.
     pub without_store: bool,
+    /// Whether such a member tells the others that it has no records.
+    pub has_empty_store: bool,
     /// The port at which a member with certificates listens for clients on other hosts. It replaces the port on loopback.
     pub client_port: Option<u16>,
     /// The credentials that it admits there, until [`RouteCertificates::admit`](super::RouteCertificates::admit).
@@ -61,6 +63,7 @@ pub(super) struct ServerFile {
     pub(super) cluster: Option<ClusterSettings>,
     pub(super) previous_secret: Option<Secret>,
     pub(super) without_store: bool,
+    pub(super) has_empty_store: bool,
 }
 
 /// The part of the file that changes.
@@ -68,8 +71,8 @@ pub(super) struct ServerFile {
 pub(super) struct Choices {
     /// The members that are dialled with the previous secret.
     previous: BTreeSet<String>,
-    /// Whether the server also dials the members after it.
-    dials_all: bool,
+    /// The members that have not dialled a new server in time, so that it dials them.
+    unlinked: BTreeSet<String>,
     brings_data: bool,
     has_accepted_loss: bool,
 }
@@ -87,7 +90,7 @@ impl ServerFile {
     /// Writes the file for the first start of the server.
     pub(super) fn create(&self, brings_data: bool) -> Result<Choices, BrokerError> {
         let previous = self.others().filter(|_| self.previous_secret.is_some()).cloned().collect();
-        let choices = Choices { previous, dials_all: false, brings_data, has_accepted_loss: false };
+        let choices = Choices { previous, unlinked: BTreeSet::new(), brings_data, has_accepted_loss: false };
         self.write(&choices)?;
         Ok(choices)
     }
@@ -102,7 +105,7 @@ impl ServerFile {
             routes.clients_at.clone_from(&self.clients_at);
             for (index, (peer, address)) in cluster.peers.iter().enumerate() {
                 let previous = self.previous_secret.as_ref().filter(|_| choices.previous.contains(peer));
-                let current = (choices.dials_all && *peer != self.name).then_some(&cluster.secret);
+                let current = choices.unlinked.contains(peer).then_some(&cluster.secret);
                 if let Some(secret) = previous.or(current) {
                     routes.instead.insert(index, (address.clone(), route_password(secret)));
                 }
@@ -115,6 +118,7 @@ impl ServerFile {
         let mut text = Config { name, client: self.client, jetstream, routes, sync: self.sync, passwords }.render();
         let mut tags = Vec::from_iter(choices.brings_data.then(|| BRINGS_DATA.to_owned()));
         tags.extend(choices.has_accepted_loss.then(|| ACCEPTED_LOSS.to_owned()));
+        tags.extend(self.has_empty_store.then(|| EMPTY_STORE.to_owned()));
         tags.extend((jetstream && self.cluster.is_some()).then(|| super::disk_probe::tag(name)));
         if !tags.is_empty() {
             text.push_str(&format!("server_tags: {tags:?}\n"));
@@ -149,22 +153,21 @@ impl ServerFile {
         env: Env,
     ) {
         // A member waits to be dialled by those after it. Their files may not list a new member yet.
-        let mut dial_all_at = (is_new && self.cluster.is_some()).then(|| env.now() + WAIT_FOR_OTHERS);
+        let mut dial_unlinked_at = (is_new && self.cluster.is_some()).then(|| env.now() + WAIT_FOR_OTHERS);
         let mut wanted = applied.clone();
         let mut before = Vec::new();
         while self.cluster.is_some() || applied.brings_data {
             let _elapsed = env.within(env.now() + DIAL_FOR, brings_data.changed()).await;
             wanted.brings_data = *brings_data.borrow_and_update();
             wanted.has_accepted_loss = self.has_accepted_loss(&system).await;
-            if self.previous_secret.is_none() && dial_all_at.is_none() && wanted == applied {
+            if self.previous_secret.is_none() && dial_unlinked_at.is_none() && wanted == applied {
                 continue;
             }
             // A server that does not answer is being restarted. The next round asks again.
             let Ok(linked) = server.routes().await else { continue };
-            if !linked.is_empty() {
-                dial_all_at = None;
-            } else if dial_all_at.take_if(|at| env.now() >= *at).is_some() {
-                wanted.dials_all = true;
+            let unlinked = BTreeSet::from_iter(self.others().filter(|peer| !linked.contains(peer)).cloned());
+            if dial_unlinked_at.take_if(|at| unlinked.is_empty() || env.now() >= *at).is_some() {
+                wanted.unlinked = unlinked;
             }
             for peer in
                 self.others().filter(|peer| self.previous_secret.is_some() && is_refused(peer, &before, &linked))

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::fault::Kind;
-use engine::broker::RouteCertificates;
+use engine::broker::{JoinCredential, RouteCertificates};
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
@@ -34,6 +34,8 @@ struct InUse {
     /// The doubt about each certificate of the node's start. A node that joins its fleet has shown that the brokers accept it.
     first_doubts: BTreeMap<&'static str, Option<String>>,
     broker: Option<RouteCertificates>,
+    /// `None` before the first reload.
+    join_credentials: Option<Vec<JoinCredential>>,
 }
 
 impl Certificates {
@@ -66,6 +68,15 @@ impl Certificates {
 
     pub(crate) fn set_broker(&self, broker: Option<RouteCertificates>) {
         self.0.lock().broker = broker;
+    }
+
+    pub(crate) fn set_join_credentials(&self, credentials: Vec<JoinCredential>) {
+        self.0.lock().join_credentials = Some(credentials);
+    }
+
+    /// Those of the last reload, which replace those of the node's start.
+    pub(crate) fn join_credentials(&self) -> Option<Vec<JoinCredential>> {
+        self.0.lock().join_credentials.clone()
     }
 
     /// `None` until the node's broker runs with TLS.

@@ -157,6 +157,12 @@ impl Monitor {
         }
     }
 
+    /// Ends the watch of a broker, and stops it.
+    pub(crate) async fn stop_broker(&self, server: NodeBroker) -> Result<(), BrokerError> {
+        self.parts.send_modify(|parts| parts.own = None);
+        server.stop().await
+    }
+
     /// Watches the fleet and the node's database too.
     pub(crate) fn joined(&self, joined: Joined) {
         self.parts.send_modify(|parts| parts.joined = Some(joined));

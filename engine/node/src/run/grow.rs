@@ -6,13 +6,12 @@
 //! Uses [`crate::cluster::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 use std::{fs, io};
 
 use engine::backoff::Backoff;
-use engine::broker::{BrokerError, Joining, LoneData, Membership, NodeBroker, NodeSettings};
+use engine::broker::{BrokerError, Joining, LoneData, NodeBroker, NodeSettings};
 use engine::tasks;
-use futures_util::future::{TryFutureExt, join, join_all};
+use futures_util::future::TryFutureExt;
 
 use super::join::FleetJoiner;
 use super::{RunError, report_waiting_for};
@@ -22,10 +21,6 @@ use crate::plane::Plane;
 
 /// The subdirectory of the broker's directory with the export, until the cluster has it.
 const EXPORT_DIRECTORY: &str = "growing";
-
-/// The first time limit of a roll call, and how much longer each further one may take.
-const ROLL_CALL_TIMEOUT_STEP: Duration = Duration::from_millis(250);
-const ROLL_CALL_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 impl FleetJoiner<'_> {
     /// Exports the records of a lone node that now has a cluster.
@@ -75,65 +70,6 @@ impl FleetJoiner<'_> {
         Ok(Some(export))
     }
 
-    /// Waits until the node may open the buckets: no other member brings records, and the cluster is complete or in
-    /// use. `export` has this node's own records.
-    pub(super) async fn await_members(
-        &self,
-        brokers: &Membership,
-        members: &[String],
-        export: Option<&Path>,
-        api: &Api,
-    ) -> Result<(), RunError> {
-        let began = self.env.now();
-        let mut within = ROLL_CALL_TIMEOUT_STEP;
-        let mut told = String::new();
-        let others: Vec<&str> = members.iter().map(String::as_str).filter(|member| *member != self.node).collect();
-        loop {
-            let asked = self.env.now();
-            let call = join_all(others.iter().map(|member| brokers.brings_data(member, within)));
-            let (answers, in_use) = join(call, brokers.was_written("crewlet_leases", within)).await;
-            let those = |selected: fn(&Result<bool, _>) -> bool| {
-                let found = others.iter().zip(&answers).filter(|(_, answer)| selected(answer));
-                found.map(|(member, _)| *member).collect::<Vec<_>>().join(", ")
-            };
-            let bringing = those(|answer| *answer == Ok(true));
-            let silent = those(Result::is_err);
-            // Each of two such members would wait for the other.
-            if let Some(export) = export.filter(|_| !bringing.is_empty()) {
-                let why = format!(
-                    "{bringing} also ran alone, and a cluster takes the records of one node. On each node whose records you \
-                     do not need, delete {EXPORT_DIRECTORY}/ in its stream.store_dir. Then start the nodes again"
-                );
-                return Err(failed(export.parent().unwrap_or(export), &why));
-            }
-            let last = if !bringing.is_empty() {
-                format!("{bringing} brings the records that it kept alone")
-            } else if silent.is_empty() || in_use == Ok(true) {
-                return Ok(());
-            } else if in_use == Ok(false) {
-                format!("a new cluster needs all its members; no answer from {silent}")
-            } else {
-                format!("no answer from {silent}")
-            };
-            let waited = self.env.now().since(began);
-            if self.deadline.is_over() {
-                return Err(RunError::Away { waited, last });
-            }
-            report_waiting_for(api, &format!("the fleet's broker: {last}"));
-            // Routes take a moment after every start.
-            if within == ROLL_CALL_TIMEOUT_MAX && last != told {
-                tracing::warn!(error = last, waited_s = waited.as_secs(), "waiting_for_the_broker");
-                told = last;
-            }
-            within = (within + ROLL_CALL_TIMEOUT_STEP).min(ROLL_CALL_TIMEOUT_MAX);
-            self.env.sleep(ROLL_CALL_TIMEOUT_STEP).await;
-            // The import needs this node's broker.
-            if !bringing.is_empty() {
-                self.deadline.exclude_since(asked);
-            }
-        }
-    }
-
     /// Imports the export into the cluster, and lets the other members go on.
     pub(super) async fn unpack(
         &self,
@@ -175,6 +111,15 @@ impl FleetJoiner<'_> {
     fn site(&self, plane: Plane) -> Site {
         Site { env: self.env.clone(), plane, local: None, keyring: self.keyring.clone() }
     }
+}
+
+/// The error of a node with an `export` that finds `others` with one. Each would wait for the other.
+pub(super) fn second_export(export: &Path, others: &str) -> RunError {
+    let why = format!(
+        "{others} also ran alone, and a cluster takes the records of one node. On each node whose records you do not \
+         need, delete {EXPORT_DIRECTORY}/ in its stream.store_dir. Then start the nodes again"
+    );
+    failed(export.parent().unwrap_or(export), &why)
 }
 
 /// Replaces the advice to use another directory, if this one has records that no cluster has yet.

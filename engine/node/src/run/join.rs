@@ -13,6 +13,7 @@ use engine::store::nats::SettingNames;
 use engine::{Coordination, coordination};
 
 use super::deadline::BootDeadline;
+use super::roll_call::RollCall;
 use super::{RETRY_DELAY_MAX, RunError, grow, report_waiting_for};
 use crate::cluster::monitor::Monitor;
 use crate::config::Broker;
@@ -69,16 +70,19 @@ impl FleetJoiner<'_> {
         let in_cluster = settings.cluster.is_some();
         let mut joining = self.joining.clone();
         joining.brings_data = export.is_some();
+        let roll_call = RollCall::new(self, &members, export.as_deref(), api);
+        if in_cluster && members.contains(&settings.name) {
+            Box::pin(roll_call.before_first_store(&settings, &joining)).await.map_err(grow::name_unfinished)?;
+        }
         let server = self.start(settings, joining, api).await.map_err(grow::name_unfinished)?;
         api.watch_broker(server.state());
         if !server.verifies_store() {
             api.name_unverified("the node verifies no checksums, because it does not know this nats-server's files");
         }
-        api.certificates().set_broker(server.certificates());
         let mut replicas = self.replicas;
         if in_cluster {
             report_waiting_for(api, "the fleet's broker");
-            Box::pin(self.await_members(&server.membership(), &members, export.as_deref(), api)).await?;
+            Box::pin(roll_call.before_buckets(&server.membership())).await?;
             replicas = replicas.map(|replicas| if replicas == 5 { REPLICAS_AT_START } else { replicas });
         }
         let plane = self.connect(server.access(), replicas, api).await?;
@@ -92,9 +96,13 @@ impl FleetJoiner<'_> {
     pub(super) async fn start(
         &self,
         settings: NodeSettings,
-        joining: Joining,
+        mut joining: Joining,
         api: &Api,
     ) -> Result<NodeBroker, RunError> {
+        // An operator may have revoked a credential while an earlier broker of this process ran.
+        if let Some(credentials) = api.certificates().join_credentials() {
+            joining.join_credentials = credentials;
+        }
         report_waiting_for(api, "its broker to start");
         let began = self.env.now();
         let start = Box::pin(self.monitor.start_broker(&settings, &joining));
@@ -102,7 +110,9 @@ impl FleetJoiner<'_> {
             waited: self.env.now().since(began),
             last: "the node's own broker does not answer".to_owned(),
         };
-        Ok(self.env.within(self.deadline.at(), start).await.map_err(away)??)
+        let server = self.env.within(self.deadline.at(), start).await.map_err(away)??;
+        api.certificates().set_broker(server.certificates());
+        Ok(server)
     }
 
     /// Opens the buckets.

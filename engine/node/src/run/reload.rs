@@ -177,6 +177,7 @@ impl Reloader {
                 let path = path.clone();
                 let credentials = tasks::blocking(move || read_credentials(&path)).await?;
                 self.keyring.admit(&credentials);
+                self.api.certificates().set_join_credentials(credentials.clone());
                 broker()?.admit(&credentials).await.map_err(|error| error.to_string())?;
             }
             // A client reads its files at its next connection.

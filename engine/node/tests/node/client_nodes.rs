@@ -9,7 +9,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use engine::broker::Access;
+use engine::broker::{Access, JoinCredential};
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node, ROUTED, text};
 use rustix::process::Signal;
@@ -202,6 +202,22 @@ async fn added_non_member_gets_no_join_credential_also_after_the_members_have_mo
         let added = fleet.add_non_member().await.unwrap();
         assert!(!fleet.home(added).join("join-credentials").exists());
     }
+}
+
+#[tokio::test]
+async fn credential_that_is_revoked_before_the_first_store_stays_revoked() {
+    let dir = tempfile::tempdir().unwrap();
+    let fleet = Fleet::with_client_port(dir.path(), CREWLET).await;
+    let old: JoinCredential = fs::read_to_string(fleet.join_credential()).unwrap().parse().unwrap();
+    let new = new_credential(&dir.path().join("n1/ca.pem")).await;
+    let n1 = fleet.start(0, &[]);
+    n1.logged("broker_server_ready", 1).await;
+    fs::write(n1.home.join("join-credentials"), &new).unwrap();
+    n1.logged("join_credentials_reloaded", 1).await;
+    let _others = [1, 2].map(|index| fleet.start(index, &[]));
+    n1.joined().await;
+    let users = fs::read_to_string(n1.store_dir.join("server/users.conf")).unwrap();
+    assert!(users.contains(&new.parse::<JoinCredential>().unwrap().id()) && !users.contains(&old.id()));
 }
 
 #[tokio::test]

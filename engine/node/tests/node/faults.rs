@@ -74,8 +74,8 @@ async fn sample(node: &Node, name: &str) -> Option<String> {
 }
 
 /// Ends a node with this signal, and waits until its broker has ended too.
-async fn end(node: &mut Node, signal: Signal) {
-    let broker = brokers(node).pop();
+pub(crate) async fn end(node: &mut Node, signal: Signal) {
+    let broker = node.broker_pid().or_else(|| brokers(node).pop());
     node.signal(signal);
     node.ended().await;
     kit::until_gone(broker.as_slice()).await;

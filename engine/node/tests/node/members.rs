@@ -4,6 +4,7 @@
 mod addresses;
 mod changes;
 mod growth;
+mod lost_disks;
 
 use std::time::Duration;
 

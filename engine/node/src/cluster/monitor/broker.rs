@@ -53,7 +53,7 @@ pub(super) async fn look(
     }
     match &view {
         Some(view) if !view.disabled => look_at_groups(&options.node, view, &reached, round),
-        Some(_) if own.troubles.borrow().write_error.is_none() => {
+        Some(_) if !own.started_with.1.without_store && own.troubles.borrow().write_error.is_none() => {
             round.found(Kind::BrokerDown, "", BRIEFLY, "the node's broker has turned JetStream off. Restart the node");
         }
         Some(_) | None => {}

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use coordproto::cluster::View;
 use engine::Unknown;
 use engine::broker::{BrokerError, Damage, Joining, NodeBroker, NodeSettings};
 use engine::env::Env;
@@ -16,6 +17,7 @@ use crate::support::race::unless;
 /// The wait before a member asks. A deposed leader answers for this long, and an empty member has forgotten its votes.
 const ASK_AFTER: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TAGS_TIMEOUT: Duration = Duration::from_secs(6);
 /// How often in a row the answer must be yes. That spans the start of another member that has just got its own.
 const CONFIRMATIONS: u32 = 3;
 /// How many polls in a row must find no sound member. The witness needs a few seconds for its routes.
@@ -105,8 +107,11 @@ async fn sound_member<'a>(server: &NodeBroker, others: &'a BTreeSet<String>) -> 
         let views = server.system().views_of(&[member.clone()].into()).await?;
         // A member that waits for its clock has not opened its store yet.
         let has_records = views.iter().any(|view| view.disabled || view.streams().next().is_some());
-        if has_records && !server.membership().has_accepted_loss(member).await? {
-            return Ok(Some(member));
+        if has_records {
+            let tags = server.membership().tags(member, TAGS_TIMEOUT).await?;
+            if !tags.has_accepted_loss && !tags.has_empty_store {
+                return Ok(Some(member));
+            }
         }
     }
     Ok(None)
@@ -124,7 +129,8 @@ async fn may_refill(env: &Env, server: &NodeBroker, node: &str, members: &BTreeS
     let readings = server.system().clocks(&asked).await?;
     let now = env.now();
     let clocks = Vec::from_iter(readings.iter().map(|(name, reading)| (&**name, reading.at(now))));
-    let has_majority = before.len().min(views.len()) > members.len() / 2
+    let with_store = |views: &[View]| views.iter().filter(|view| !view.disabled).count();
+    let has_majority = with_store(&before).min(with_store(&views)) > members.len() / 2
         && views.iter().all(|view| view.incomplete(&before, &views).is_none());
     let is_next = clocks.iter().all(|(name, _)| !waiting.contains(*name));
     // With such a clock, the new store would expire its records again.

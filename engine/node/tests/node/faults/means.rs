@@ -2,12 +2,20 @@
 
 use kit::Node;
 
-/// The process of each start of the node's broker, the first one first.
+/// The process of each start of the node's broker, the first one first. The start that precedes a member's first store does
+/// not count.
 pub(crate) fn brokers(node: &Node) -> Vec<u32> {
     let log = node.read("log");
-    let starts = log.lines().filter(|line| line.contains("broker_member_start"));
-    let pid = |line: &str| line.split_once("pid=")?.1.split(' ').next()?.parse().ok();
-    starts.map(|line| pid(line).unwrap()).collect()
+    let mut pids = Vec::new();
+    let mut precedes_store = false;
+    for line in log.lines() {
+        precedes_store |= line.contains("broker_store_empty");
+        if line.contains("broker_member_start") && !std::mem::take(&mut precedes_store) {
+            let (_, rest) = line.split_once("pid=").unwrap();
+            pids.push(rest.split(' ').next().unwrap().parse().unwrap());
+        }
+    }
+    pids
 }
 
 /// Sets the size beyond which a process cannot write to a file. `None` restores the limit of this process.

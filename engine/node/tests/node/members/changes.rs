@@ -152,6 +152,7 @@ async fn member_that_every_file_replaces_gets_the_records() {
     for index in 0..2 {
         restart(&fleet, &mut nodes, index).await;
     }
+    n4.joined().await;
     replicated(&n4, 3, &["n1", "n2", "n4"]).await;
     agrees(&n4).await;
     stop(&mut nodes[1], Signal::KILL).await;

@@ -48,6 +48,6 @@ async fn renewal_and_rotation_fail_no_message_and_an_expiry_fires_its_alert_firs
     println!("{} messages", provider.requests().len());
     for node in &nodes {
         node.wait(ROUTED).until("they expire", async || node.read("log").contains("certificate_invalid")).await;
-        assert_eq!(node.read("log").matches("broker_member_start").count(), 1);
+        assert_eq!(crate::faults::means::brokers(node).len(), 1);
     }
 }

@@ -11,7 +11,7 @@ mod boot;
 mod deadline;
 mod duty_roles;
 mod earlier;
-mod grow;
+pub(crate) mod grow;
 mod hosting;
 mod id_in_use;
 mod join;

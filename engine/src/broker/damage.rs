@@ -58,6 +58,8 @@ pub(super) struct Checks {
     pub(super) is_member: bool,
     /// Whether an operator's acceptance counts only after [`Damage::confirm_acceptance`].
     pub(super) confirms_acceptance: bool,
+    /// Whether the server has run in this process before, so that a member must have a store.
+    pub(super) is_restart: bool,
 }
 
 /// The damaged files of a server's store.
@@ -217,7 +219,8 @@ fn sizes(blocks: &[Block]) -> BTreeMap<&Path, u64> {
 
 /// Verifies the store of a server that does not run. Blocks for as long as it takes to read all of it.
 pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), BrokerError> {
-    if home.join(REFILL).exists() {
+    let may_refill = home.join(REFILL).exists();
+    if may_refill {
         move_aside(home).map_err(directory::failed("move aside the store in", home))?;
         sync(home)?;
     }
@@ -240,6 +243,10 @@ pub(super) fn check(home: &Path, checks: Checks, now: Timestamp) -> Result<(), B
     if has_data {
         found.extend(shrunk(&stopped, &blocks));
         found.extend(notes.found);
+    }
+    // Only a node's start asks whether an empty member may join. Two such members could outvote the last copy.
+    if checks.is_restart && opens_replicas && knows_format && blocks.is_empty() && !may_refill {
+        found.insert("data".into(), "the store is gone".to_owned());
     }
     // A stream lacks records because of its damaged file, which says more.
     let files: Vec<PathBuf> = found.keys().cloned().collect();

@@ -199,7 +199,7 @@ impl NodeBroker {
         });
         let (sender, state) = watch::channel(ServerState::Running);
         let is_synced = sync == SyncInterval::Always;
-        let checks = damage::Checks { knows_format, is_synced, is_member, confirms_acceptance };
+        let checks = damage::Checks { knows_format, is_synced, is_member, confirms_acceptance, is_restart: false };
         restart::start(&server, checks).await?;
         let took_ms = u64::try_from(env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let path = directory.path().display();
@@ -210,7 +210,7 @@ impl NodeBroker {
             server: server.clone(),
             system: system.clone(),
             binary,
-            checks,
+            checks: damage::Checks { is_restart: true, ..checks },
             exits,
             state: sender,
             troubles: reports,
@@ -297,7 +297,7 @@ impl NodeBroker {
     /// # Errors
     /// If the system refuses a signal. The server is gone anyway.
     pub async fn stop(self) -> Result<(), BrokerError> {
-        self.system.disconnect();
+        self.system.close().await;
         self.server.slot.close();
         self.server.terminate().await?;
         let home = self.server.directory.clone();

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_nats::connection::State;
@@ -35,6 +36,7 @@ struct Shared {
     access: Access,
     env: Env,
     client: Mutex<Option<Client>>,
+    is_closed: AtomicBool,
     /// The ids of the servers with a route, by name. A server has a new id after each start.
     ids: Mutex<BTreeMap<String, String>>,
     /// Tells the supervisor why the node distrusts the store.
@@ -89,6 +91,7 @@ impl System {
             access,
             env,
             client: Mutex::default(),
+            is_closed: AtomicBool::new(false),
             ids: Mutex::default(),
             distrust: watch::Sender::default(),
         }))
@@ -165,9 +168,14 @@ impl System {
         self.0.distrust.send_replace(Some(why));
     }
 
-    /// Closes the connection, so that it does not report the server's stop as an error.
-    pub(super) fn disconnect(&self) {
-        *self.0.client.lock() = None;
+    /// Closes the connection for good, so that it does not report the server's stop as an error.
+    pub(super) async fn close(&self) {
+        self.0.is_closed.store(true, Ordering::SeqCst);
+        let client = self.0.client.lock().take();
+        // A pending request has a clone, so a drop would leave the connection open.
+        if let Some(client) = client {
+            let _already_closed = client.drain().await;
+        }
     }
 
     /// Waits for the next [`System::distrust_store`].
@@ -203,13 +211,16 @@ impl System {
         what: &'static str,
         options: &'static str,
     ) -> Result<T, Unknown> {
-        let Shared { access, env, client: kept, .. } = &*self.0;
+        let Shared { access, env, client: kept, is_closed, .. } = &*self.0;
         let exchange = async {
             let known = kept.lock().clone().filter(|client| client.connection_state() == State::Connected);
             let client = match known {
                 Some(client) => client,
                 None => access.connect_once().await?,
             };
+            if is_closed.load(Ordering::SeqCst) {
+                return Err(Cause::Disconnected);
+            }
             *kept.lock() = Some(client.clone());
             let id = id.map_or_else(|| client.server_info().server_id, str::to_owned);
             let reply = client.request(format!("$SYS.REQ.SERVER.{id}.{what}"), options.into()).await;

@@ -12,6 +12,7 @@ use super::exit::Exit;
 use super::output::{self, cell, or_dash, tell, time};
 use crate::cluster::backup::cold;
 use crate::config::{self, Broker};
+use crate::run::grow::EXPORT_DIRECTORY;
 
 /// The text below the flags in `--help`.
 pub(crate) const AFTER_HELP: &str = "\
@@ -21,7 +22,7 @@ Exit codes:
   0    done
   1    a file cannot be read or written: run it again
   2    invalid arguments or node file
-  3    refused: the node runs, the cluster has its old name, or the directory lacks the member's data";
+  3    refused: the node runs, the cluster has its old name, an import is unfinished, or the directory lacks the member's data";
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
@@ -35,6 +36,16 @@ pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
     let settings =
         config::Settings::load(Some(&file), &config::process_variable).map_err(|error| usage(&error.to_string()))?;
     let Broker::Embedded(broker) = settings.broker else { return Err(usage("this node runs no broker of its own")) };
+    // The store may lack most of that export, and the next start would replace the export with it.
+    let export = broker.directory.as_ref().map(|directory| directory.join(EXPORT_DIRECTORY));
+    if let Some(export) = export.filter(|export| export.is_dir()) {
+        tell!(
+            "crewlet: {} has records that the cluster has not finished importing. Start the nodes again, and follow \
+             `waiting_for` in their /health",
+            export.display()
+        );
+        return Ok(Exit::Refused);
+    }
     let env = Env::system();
     let survivor = Survivor::find(&broker, &env).await.map_err(failed)?;
     // The import into the new cluster raises the floors. The note does so if the node is started alone instead.

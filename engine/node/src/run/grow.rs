@@ -20,7 +20,7 @@ use crate::http::Api;
 use crate::plane::Plane;
 
 /// The subdirectory of the broker's directory with the export, until the cluster has it.
-const EXPORT_DIRECTORY: &str = "growing";
+pub(crate) const EXPORT_DIRECTORY: &str = "growing";
 
 impl FleetJoiner<'_> {
     /// Exports the records of a lone node that now has a cluster.

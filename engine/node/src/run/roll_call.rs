@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use coordproto::cluster::{View, can_fill_empty_member};
+use coordproto::cluster::can_fill_empty_member;
 use engine::broker::{Joining, Membership, NodeSettings, System};
 use engine::{Unknown, tasks};
 use futures_util::future::join_all;
@@ -78,20 +78,33 @@ impl<'a> RollCall<'a> {
     }
 
     async fn judge_empty_store(&self, system: &System, attendance: &Attendance) -> Result<NextStep, Unknown> {
-        let Attendance { with_store, silent, .. } = attendance;
-        let earlier = system.views_of(with_store).await?;
-        let has_buckets = |view: &View| view.streams().next().is_some();
-        if earlier.iter().any(has_buckets) {
+        let Attendance { with_store, silent, bringing, .. } = attendance;
+        let mut earlier = Vec::new();
+        let mut with_buckets = BTreeSet::new();
+        for member in with_store {
+            let views = system.views_of(&[member.clone()].into()).await?;
+            if views.iter().any(|view| view.streams().next().is_some()) {
+                with_buckets.insert(member.clone());
+            }
+            earlier.extend(views);
+        }
+        if !with_buckets.is_empty() {
             // A replica that follows its leader reaches the earlier views in this time.
             self.joiner.env.sleep(TIMEOUT_STEP).await;
             let present = system.views_of(with_store).await?;
             if can_fill_empty_member(self.members.len(), &earlier, &present) {
                 return Ok(NextStep::Start);
             }
+            let advice = if with_buckets.is_subset(bringing) {
+                "That node has not finished its import. If the other members are empty, stop it, delete server/data in \
+                 its stream.store_dir, and start it. It then repeats the import"
+            } else {
+                "Start the other members. If they have lost their data, use `crewlet recover`, or restore a backup"
+            };
             return Ok(NextStep::WaitBecause(format!(
-                "this member's store is empty, and it waits for a majority with a leader and all records. It finds a \
-                 store on {}. Start the other members. If most have lost their data, use `crewlet recover`",
-                list(with_store)
+                "this member's store is empty, and it waits for a majority with a leader and all records. It finds \
+                 buckets on {}. {advice}",
+                list(&with_buckets)
             )));
         }
         Ok(if !silent.is_empty() {

@@ -94,7 +94,8 @@ mod brokers {
     use crate::env::Env;
 
     const STREAM: &str = "KV_crewlet_test";
-    const CHECKS: Checks = Checks { knows_format: true, is_synced: true, is_member: true, confirms_acceptance: false };
+    const CHECKS: Checks =
+        Checks { knows_format: true, is_synced: true, is_member: true, confirms_acceptance: false, is_restart: false };
 
     /// Repeats a request until its reply is as expected.
     async fn ask(client: &Client, subject: &str, body: &Value, holds: impl Fn(&Value) -> bool) -> Value {

@@ -133,6 +133,35 @@ async fn growth_continues_after_a_kill_at_each_step() {
     lone.is_all_in(&new[0]).await;
 }
 
+/// The nodes crash before the import is marked as finished, and the operator erases the two new ones.
+#[tokio::test(flavor = "multi_thread")]
+async fn import_that_has_lost_its_other_members_is_repeated_and_not_recovered_from() {
+    let dir = tempfile::tempdir().unwrap();
+    let lone = Lone::new(dir.path()).await;
+    let n1 = waits_with_its_export(&lone.fleet, 0).await;
+    let (export, copy) = (n1.store_dir.join("growing"), n1.home.join("export"));
+    assert!(std::process::Command::new("cp").arg("-a").args([&export, &copy]).status().unwrap().success());
+    let mut nodes = [n1, lone.fleet.start(1, &[]), lone.fleet.start(2, &[])];
+    nodes[0].joined().await;
+    crate::faults::end(&mut nodes[0], Signal::KILL).await;
+    std::fs::rename(copy, export).unwrap();
+    for node in &mut nodes[1..] {
+        super::lost_disks::lose_disk(node).await;
+    }
+    let (exit, told) = nodes[0].crewlet(&["recover", kit::text(&lone.fleet.write(0).unwrap())], "").await;
+    assert!(exit == 3 && told.contains("has not finished importing"), "{exit}: {told}");
+
+    nodes = [0, 1, 2].map(|index| lone.fleet.start(index, &[]));
+    super::lost_disks::waits_without_a_store(&nodes[1], "delete server/data in its stream.store_dir").await;
+    crate::faults::end(&mut nodes[0], Signal::INT).await;
+    std::fs::remove_dir_all(nodes[0].store_dir.join("server/data")).unwrap();
+    nodes[0] = lone.fleet.start(0, &[]);
+    for node in &nodes {
+        node.joined().await;
+    }
+    lone.is_all_in(&nodes[1]).await;
+}
+
 /// The lone node takes the place of a member in a cluster that has a company.
 #[tokio::test(flavor = "multi_thread")]
 async fn growth_into_a_cluster_with_data_is_refused_and_loses_nothing() {

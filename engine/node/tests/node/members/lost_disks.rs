@@ -12,13 +12,13 @@ async fn start_with_a_record(fleet: &Fleet, members: &[&str]) -> Vec<Node> {
 }
 
 /// Kills a node, and moves its broker's directory to `lost`.
-async fn lose_disk(node: &mut Node) {
+pub(super) async fn lose_disk(node: &mut Node) {
     crate::faults::end(node, Signal::KILL).await;
     std::fs::rename(&node.store_dir, node.home.join("lost")).unwrap();
 }
 
 /// Waits for the warning, which follows several roll calls. The member must have created no store by then.
-async fn waits_without_a_store(node: &Node, reason: &str) {
+pub(super) async fn waits_without_a_store(node: &Node, reason: &str) {
     node.wait(ROUTED).until(reason, async || node.read("log").contains(reason)).await;
     assert!(!node.store_dir.join("server/data").exists());
     let shows_reason = |health: &Value| health["waiting_for"].as_str().is_some_and(|what| what.contains(reason));
@@ -40,15 +40,13 @@ async fn two_empty_members_wait_instead_of_outvoting_the_last_copy() {
     for node in &mut nodes[..2] {
         lose_disk(node).await;
     }
-    for index in 0..2 {
-        nodes[index] = fleet.start(index, &[]);
-    }
+    (nodes[0], nodes[1]) = (fleet.start(0, &[]), fleet.start(1, &[]));
     for node in &nodes[..2] {
         waits_without_a_store(node, "a new cluster needs all its members; no answer from n3").await;
     }
     nodes[2] = fleet.start(2, &[]);
     for node in &nodes[..2] {
-        waits_without_a_store(node, "finds a store on n3.").await;
+        waits_without_a_store(node, "finds buckets on n3. Start the other members").await;
     }
 
     // One of the disks is found again. The other member then joins by itself.
@@ -70,11 +68,28 @@ async fn two_empty_members_of_five_are_filled_by_the_others() {
     for node in &mut nodes[..2] {
         lose_disk(node).await;
     }
-    for index in 0..2 {
-        nodes[index] = fleet.start(index, &[]);
-    }
+    (nodes[0], nodes[1]) = (fleet.start(0, &[]), fleet.start(1, &[]));
     for node in &nodes[..2] {
         has_the_record(node).await;
     }
     replicated(&nodes[0], 5, &members).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_stores_that_vanish_under_running_nodes_restart_no_broker() {
+    let dir = tempfile::tempdir().unwrap();
+    let nodes = start_with_a_record(&Fleet::new(dir.path(), 3), &THREE).await;
+    let brokers = [0, 1].map(|index| nodes[index].broker_pid().unwrap());
+    for (node, broker) in nodes.iter().zip(brokers) {
+        testbed::process::signal(broker, Signal::STOP).unwrap();
+        std::fs::rename(node.store_dir.join("server/data"), node.home.join("lost")).unwrap();
+    }
+    for broker in brokers {
+        testbed::process::signal(broker, Signal::KILL).unwrap();
+    }
+    for node in &nodes[..2] {
+        let is_named = |health: &Value| health["faults"].to_string().contains("the store is gone");
+        node.until("it names the loss", ROUTED, is_named).await;
+        assert_eq!(crate::faults::means::brokers(node).len(), 1);
+    }
 }

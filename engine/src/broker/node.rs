@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use super::access::Access;
 use super::config::{Passwords, SYSTEM_USER, TRIAL_USER, USER, USERS_FILE, users};
 use super::directory::Directory;
+use super::early_election::EarlyElections;
 use super::kept::{client_port, keep, reserve};
 use super::member::{self, Member};
 use super::membership::Membership;
@@ -75,6 +76,7 @@ pub struct NodeBroker {
     // Drop order: first the restarts, then the server, then its directory.
     _restarts: Task<()>,
     _file: Task<()>,
+    early_elections: Option<Task<()>>,
     brings_data: watch::Sender<bool>,
     server: Arc<Member>,
     state: watch::Receiver<ServerState>,
@@ -216,6 +218,18 @@ impl NodeBroker {
             troubles: reports,
         };
         let restarts = tasks::spawn(supervisor.run());
+        // The request's format is private, and the fencing tokens assume that a bucket which loses writes is away for long.
+        let cluster = file.cluster.as_ref().filter(|_| is_member && knows_format && is_synced);
+        let early_elections = cluster.map(|cluster| {
+            let watch = EarlyElections {
+                env: env.clone(),
+                system: server.system.clone(),
+                state: state.clone(),
+                own: server.name.clone(),
+                members: cluster.peers.keys().cloned().collect(),
+            };
+            tasks::spawn(watch.run())
+        });
         let (brings_data, delivered) = watch::channel(brings_data);
         let file =
             tasks::spawn(file.follow((choices, is_new), delivered, Membership::new(&server), system.clone(), env));
@@ -226,6 +240,7 @@ impl NodeBroker {
         Ok(NodeBroker {
             _restarts: restarts,
             _file: file,
+            early_elections,
             brings_data,
             server,
             state,
@@ -296,7 +311,8 @@ impl NodeBroker {
     ///
     /// # Errors
     /// If the system refuses a signal. The server is gone anyway.
-    pub async fn stop(self) -> Result<(), BrokerError> {
+    pub async fn stop(mut self) -> Result<(), BrokerError> {
+        self.early_elections = None;
         self.system.close().await;
         self.server.slot.close();
         self.server.terminate().await?;

@@ -44,8 +44,8 @@ struct Shared {
 }
 
 #[derive(Deserialize)]
-struct Reply<T> {
-    data: T,
+pub(super) struct Reply<T> {
+    pub(super) data: T,
 }
 
 #[derive(Deserialize)]
@@ -73,6 +73,34 @@ struct Routez {
 struct Route {
     remote_name: String,
     remote_id: String,
+}
+
+impl Routez {
+    fn into_ids(self) -> BTreeMap<String, String> {
+        self.routes.into_iter().flatten().map(|route| (route.remote_name, route.remote_id)).collect()
+    }
+}
+
+/// The ids of the servers to which the client's server has a route, by name.
+pub(super) async fn route_ids(client: &Client) -> Result<BTreeMap<String, String>, Cause> {
+    let routez: Reply<Routez> = ask_server(client, None, "ROUTEZ", "").await?;
+    Ok(routez.data.into_ids())
+}
+
+/// Sends a monitoring request to the server with this id, or to the client's own.
+pub(super) async fn ask_server<T: DeserializeOwned>(
+    client: &Client,
+    id: Option<&str>,
+    what: &'static str,
+    options: &'static str,
+) -> Result<T, Cause> {
+    let id = id.map_or_else(|| client.server_info().server_id, str::to_owned);
+    let reply = client.request(format!("$SYS.REQ.SERVER.{id}.{what}"), options.into()).await;
+    let reply = reply.map_err(|error| match error.kind() {
+        RequestErrorKind::NoResponders => Cause::NoResponders,
+        _ => Cause::Disconnected,
+    })?;
+    serde_json::from_slice(&reply.payload).map_err(|error| Cause::Garbage(error.to_string().into()))
 }
 
 impl Access {
@@ -191,8 +219,7 @@ impl System {
     }
 
     async fn routes(&self) -> Result<BTreeMap<String, String>, Unknown> {
-        let Routez { routes } = self.ask(None, "ROUTEZ", "").await?;
-        Ok(routes.into_iter().flatten().map(|route| (route.remote_name, route.remote_id)).collect())
+        self.ask(None, "ROUTEZ", "").await.map(Routez::into_ids)
     }
 
     async fn ask<T: DeserializeOwned>(
@@ -222,13 +249,7 @@ impl System {
                 return Err(Cause::Disconnected);
             }
             *kept.lock() = Some(client.clone());
-            let id = id.map_or_else(|| client.server_info().server_id, str::to_owned);
-            let reply = client.request(format!("$SYS.REQ.SERVER.{id}.{what}"), options.into()).await;
-            let reply = reply.map_err(|error| match error.kind() {
-                RequestErrorKind::NoResponders => Cause::NoResponders,
-                _ => Cause::Disconnected,
-            })?;
-            serde_json::from_slice(&reply.payload).map_err(|error| Cause::Garbage(error.to_string().into()))
+            ask_server(&client, id, what, options).await
         };
         let replied = env.within(env.now() + REPLY_WITHIN, Box::pin(exchange)).await.unwrap_or(Err(Cause::Timeout));
         if matches!(replied, Err(Cause::Timeout | Cause::Disconnected)) {

@@ -27,8 +27,9 @@ const INTERRUPTS: [&str; 6] = [
 /// How long before such an event its turn may have ended: a write fails only at its deadline.
 const NOTICED_WITHIN: Duration = Duration::from_secs(10);
 
-/// With these events a node says that it has acted on its own broker or store.
-const ACTIONS: [&str; 3] = ["broker_server_restarting", "broker_disk_hangs", "broker_store_set_aside"];
+/// With these events a node says that it has acted on the brokers, or on its store.
+const ACTIONS: [&str; 4] =
+    ["broker_server_restarting", "broker_disk_hangs", "broker_store_set_aside", "broker_election_requested"];
 
 /// A process has claimed a seat.
 pub(crate) struct Claim {

@@ -6,6 +6,7 @@ mod crashes;
 mod damage;
 mod database;
 mod disk;
+mod early_elections;
 mod elections;
 mod fitness;
 mod links;

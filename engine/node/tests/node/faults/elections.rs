@@ -35,7 +35,7 @@ pub(super) async fn answers(node: &Node) {
 }
 
 /// Makes the broker of `leader` lead these buckets.
-async fn lead(leader: &Node, buckets: &[&str]) {
+pub(super) async fn lead(leader: &Node, buckets: &[&str]) {
     for bucket in buckets {
         leader.eventually(async || leader.try_lead(bucket).await.map_err(|error| error.to_string())).await;
     }

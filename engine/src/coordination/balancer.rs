@@ -37,7 +37,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 pub use self::catalog::Catalog;
 use self::catalog::OwnCatalog;
 use self::claims::{Answers, Claims};
-use self::election::Election;
+use self::election::{Election, OtherNodes};
 use self::hints::Hints;
 use self::listings::ListedSeats;
 use self::messages::{Message, Messages, PLACER_SUBJECT, subject_of};
@@ -143,12 +143,15 @@ pub struct Options {
     pub recalls_per_sweep: usize,
     /// Chooses the nodes that get the remainder of the shares. Groups differ in it, so that small ones spread.
     pub(super) rotation: u64,
+    /// Whether a node that starts alone takes all seats without waiting for others. It suits a workload that can give its
+    /// whole surplus back at once.
+    pub(super) may_start_alone: bool,
 }
 
 impl Options {
     /// Settings from their parts.
     pub fn new(about: Node, recalls_per_sweep: usize) -> Options {
-        Options { about, recalls_per_sweep, rotation: 0 }
+        Options { about, recalls_per_sweep, rotation: 0, may_start_alone: false }
     }
 }
 
@@ -346,7 +349,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             self.sweep();
         }
         if is_due(self.election.candidacy_at) {
-            self.become_placer();
+            self.become_placer(OtherNodes::Expected);
         }
         if is_due(self.placer.as_ref().and_then(|placer| placer.announce_at)) {
             self.announce();

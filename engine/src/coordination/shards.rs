@@ -126,8 +126,9 @@ pub struct Shards {
 }
 
 impl Shards {
-    /// Waits for the next shard that this process gets. The first comes after about two seconds, so that processes that start
-    /// together take only their shares. While the brokers do not answer, it keeps waiting.
+    /// Waits for the next shard that this process gets. The only process of a group gets its first after a quarter of a second.
+    /// Otherwise that takes about two seconds, so that processes that start together take only their shares. While the brokers
+    /// do not answer, it keeps waiting.
     ///
     /// The process asks for shards from the first call on, so keep calling it. A shard that waits here for five seconds goes to
     /// another process, and this one gets no further shard until its next call. Dropping the future loses nothing.

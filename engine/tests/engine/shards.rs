@@ -191,6 +191,19 @@ async fn join_moves_only_the_newcomers_share_and_leave_only_the_leavers() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn lone_process_waits_for_no_other_and_two_that_start_together_take_only_their_shares() {
+    let group = Group::new();
+    let _alone = group.join("a", 8).await;
+    group.balanced(&["a"], 8, SECOND / 2).await;
+
+    let group = Group::new();
+    let _first = group.join("a", 8).await;
+    group.env().sleep(SECOND / 5).await;
+    let _second = group.join("b", 8).await;
+    assert_eq!(group.balanced(&["a", "b"], 8, SECOND * 4).await.len(), 8);
+}
+
+#[tokio::test(start_paused = true)]
 async fn second_process_beside_ten_thousand_shards_has_its_half_within_seconds() {
     let group = Group { renews_once: true, ..Group::new() };
     let _a = group.join("a", 10_000).await;

@@ -32,6 +32,13 @@ const REPORTS_WAIT: Duration = Duration::from_millis(250);
 /// An announcement waits this long, so that the placer listens before the replies come, and many causes share one.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
 
+/// Whether a new placer waits for the reports of other nodes.
+#[derive(Clone, Copy)]
+pub(super) enum OtherNodes {
+    Expected,
+    Absent,
+}
+
 /// What a balancer knows about the placer.
 #[derive(Default)]
 pub(super) struct Election {
@@ -84,7 +91,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.election.candidacy_at.get_or_insert_with(|| self.env.now() + self.env.jitter(CANDIDACY_SPREAD));
     }
 
-    pub(super) fn become_placer(&mut self) {
+    pub(super) fn become_placer(&mut self, others: OtherNodes) {
         self.election.candidacy_at = None;
         let Some(life) = self.life.filter(|_| self.placer.is_none() && !self.is_leaving && self.reaches_store()) else {
             return;
@@ -94,8 +101,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
         let now = self.env.now();
         let reports = Messages::new(self.fleet.broadcast().clone(), PLACER_SUBJECT.to_owned());
-        let listings = Listings::starting_at(now + REPORTS_WAIT);
-        let ends_at = (life.began + SETTLE_TIME).max(now + REPORTS_WAIT);
+        let (lists_at, ends_at) = match others {
+            OtherNodes::Expected => (now + REPORTS_WAIT, (life.began + SETTLE_TIME).max(now + REPORTS_WAIT)),
+            OtherNodes::Absent => (now, now),
+        };
+        let listings = Listings::starting_at(lists_at);
         let gathering = Gathering { ends_at, ends_by: life.began + SETTLE_TIME_MAX };
         self.placer = Some(Placer::new(self.env.random(), reports, listings, gathering));
         self.plan_announcement();

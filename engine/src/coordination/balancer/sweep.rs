@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use coordproto::placement::obstacle;
 
+use super::election::OtherNodes;
 use super::{BackgroundResult, Balancer, Recall, Workload};
 use crate::coordination::Error;
 use crate::env::Instant;
@@ -23,6 +24,9 @@ const SWEEP_DELAY_AFTER_END: Duration = Duration::from_millis(500);
 /// How long a node waits before it asks for seats. A process that fails at its start then takes none, and nodes that start
 /// together take only their shares.
 pub(super) const SETTLE_TIME: Duration = Duration::from_secs(2);
+
+/// How long a node must be the only one before it starts alone. Those that were started together have joined by then.
+const ALONE_TIME: Duration = Duration::from_millis(250);
 
 /// How long a placer that has just started waits at most while more nodes keep joining.
 pub(super) const SETTLE_TIME_MAX: Duration = Duration::from_secs(4);
@@ -44,6 +48,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
         let now = self.env.now();
         self.resign();
+        // After an outage, the others are about to return too.
+        self.options.may_start_alone &= self.life.is_none();
         self.life = token.map(|token| Life { token, began: now });
         if self.life.is_some() {
             self.asks_from = now + SETTLE_TIME;
@@ -102,6 +108,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.names_read_at = Some(now);
         self.claims.is_halted = false;
         let before = std::mem::replace(&mut self.present_nodes, present);
+        self.start_if_alone();
         let Some(placer) = &mut self.placer else { return };
         placer.follow_presences(&before, &self.present_nodes);
         if let Some(ends) = self.fleet.first_presence_ends() {
@@ -109,6 +116,20 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
         self.workload.swept_as_placer(self.present_nodes.len());
         self.place();
+    }
+
+    /// Ends the waits of a start if no other node has appeared.
+    fn start_if_alone(&mut self) {
+        self.options.may_start_alone &= self.present_nodes.iter().all(|node| node == self.fleet.node());
+        let Some(life) = self.life.filter(|_| self.options.may_start_alone) else { return };
+        let now = self.env.now();
+        if now < life.began + ALONE_TIME {
+            self.sweep_at = self.sweep_at.min(life.began + ALONE_TIME);
+            return;
+        }
+        self.options.may_start_alone = false;
+        self.asks_from = now;
+        self.become_placer(OtherNodes::Absent);
     }
 
     /// Whether this node's catalog names a seat, and places it here.

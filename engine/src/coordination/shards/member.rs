@@ -50,7 +50,7 @@ pub(super) async fn run<S: Store>(
     };
     if has_joined {
         let about = Node { roles: [SEATS.to_owned()].into(), ..Node::default() };
-        let options = balancer::Options { about, recalls_per_sweep: usize::MAX, rotation };
+        let options = balancer::Options { about, recalls_per_sweep: usize::MAX, rotation, may_start_alone: true };
         let catalog = names.borrow_and_update().clone();
         let mut balancer = Balancer::new(group, options, Some(catalog), grants);
         balancer.set_withdrawn(false);

@@ -146,7 +146,8 @@ async fn newcomer_after_a_crash_loop_waits_for_no_ttl_if_it_is_alone() {
 async fn processes_start_and_replace_a_dead_placer_beside_a_crash_loop() {
     let group = Group::new();
     let check = async {
-        group.env().sleep(SECOND * 5).await;
+        // Only the first life is alone, and takes all shards.
+        group.env().sleep(TTL + SECOND * 5).await;
         let mut members = vec![group.join("m1", 12).await, group.join("m2", 12).await, group.join("m3", 12).await];
         group.until_worked(12, SECOND * 10).await;
         // One of them is the placer.
@@ -188,7 +189,7 @@ async fn canary_with_enough_shards_of_its_own_moves_no_other_shard() {
 #[tokio::test(start_paused = true)]
 async fn names_that_differ_from_the_start_wait_from_the_last_join() {
     let group = Group::new();
-    let mut members = Vec::new();
+    let mut members = vec![group.join("m0", 6).await];
     for (name, shards) in [("m1", 60), ("m2", 6), ("m3", 6), ("m4", 6), ("m5", 6)] {
         members.push(group.join(name, shards).await);
         group.env().sleep(SECOND * 3 / 4).await;

@@ -11,6 +11,7 @@
 //! Tests: `engine/tests/engine/waiters.rs`, `engine/node/src/http/services/leases/tests`.
 
 mod kept_places;
+mod last_release;
 mod line;
 mod outage;
 mod queue;
@@ -273,10 +274,20 @@ impl<S: Store> WaitingRequest<'_, S> {
         }
         let claim = match first {
             Some(FirstInLine { waiter, cue }) => self.claim_as_first(waiter, cue).await?,
-            None => Box::pin(self.leases().claim_as(self.terms, self.mode)).await?,
+            None => Box::pin(self.claim_outside_line()).await?,
         };
         let reserved = reserved.filter(|_| matches!(claim, Claim::Held(_)));
         Ok(ClaimAnswer { claim, reserved })
+    }
+
+    async fn claim_outside_line(&self) -> Result<Claim, Error> {
+        let leases = self.leases();
+        let resource = &self.terms.resource;
+        let known = leases.known_release(resource).map_or(0, |release| release.token);
+        if let Some(release) = self.queues().take_release(resource.name(), known).await {
+            leases.expect_release(resource, release);
+        }
+        leases.claim_as(self.terms, self.mode).await
     }
 
     /// The claim of the fleet's first waiter. It tells the holder what became of an offer.

@@ -9,7 +9,7 @@ use coordproto::lease::LeaseRequest;
 use coordproto::waiters::Notice;
 use engine::coordination::waiters::WaitLimits;
 use engine::store::Store;
-use engine::store::faulty::Fault;
+use engine::store::faulty::{Fault, Faulty, Verb};
 use engine::{Acquire, Coordination, Error, tasks};
 use futures_util::future::join_all;
 use kit::{Hooked, Hooks};
@@ -57,6 +57,25 @@ struct Unheard;
 
 impl Hooks for Unheard {
     const LIES: bool = false;
+}
+
+#[tokio::test(start_paused = true)]
+async fn processes_that_take_a_free_lock_in_turn_need_one_write_for_each_claim() {
+    let processes = Processes::new();
+    let calls = Arc::new(Mutex::new(Vec::new()));
+    let noted = calls.clone();
+    let link = Faulty::new(processes.memory.clone(), processes.env.clone(), move |call| {
+        noted.lock().push(call.verb);
+        Fault::None
+    });
+    let nodes = [processes.open_over("a", &link).await, processes.open_over("b", &link).await];
+    for (turn, node) in nodes.iter().cycle().take(8).enumerate() {
+        calls.lock().clear();
+        assert!(node.wait_for(LOCK, TTL).await.unwrap().release().await.unwrap());
+        // A process listens from its first request on.
+        assert!(turn < 2 || *calls.lock() == [Verb::Put; 2], "{turn}: {:?}", calls.lock());
+        processes.env.sleep(Duration::from_millis(1)).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

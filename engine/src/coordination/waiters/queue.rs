@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
+use super::last_release::LastRelease;
 use super::line::{Cue, Line};
 use super::{WaitError, WaitLimits};
 use crate::backoff::Backoff;
@@ -46,6 +47,9 @@ const MANY_QUEUES: usize = 1024;
 
 /// How long a release waits for the first waiter's write. Then it makes its own.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// How long a claim waits for the notice of a release that has begun.
+const RELEASE_TIMEOUT: Duration = Duration::from_millis(10);
 
 type ByName = Mutex<BTreeMap<String, (Arc<Queue>, Task<()>)>>;
 
@@ -88,6 +92,7 @@ impl Peers {
 
 struct Queue {
     line: Mutex<Line>,
+    last_release: LastRelease,
     /// Makes the queue's task send this node's place.
     announce: Notify,
 }
@@ -177,6 +182,12 @@ impl Queues {
         })
     }
 
+    /// See [`LastRelease::take`]. `None` unless this process listens for the lease.
+    pub(super) async fn take_release(&self, name: &str, known: u64) -> Option<KnownVersion> {
+        let queue = self.by_name.lock().get(name)?.0.clone();
+        queue.last_release.take(&self.peers.env, known).await
+    }
+
     /// Notes the end of a client's tenure.
     pub(super) fn note_release(&self, name: &str, token: u64) {
         if let Some((queue, _)) = self.by_name.lock().get(name) {
@@ -249,7 +260,7 @@ impl Queues {
 
     fn open(&self, name: &str) -> (Arc<Queue>, Task<()>) {
         let line = Mutex::new(Line::new(self.peers.owner.clone()));
-        let queue = Arc::new(Queue { line, announce: Notify::new() });
+        let queue = Arc::new(Queue { line, last_release: LastRelease::default(), announce: Notify::new() });
         let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
         (queue, self.peers.env.spawn(run))
     }
@@ -292,8 +303,9 @@ impl Queue {
                 }
                 Some(message) = listener.next() => {
                     let roll_call_ends = env.now() + peers.allow(ROLL_CALL_TIMEOUT, 2);
-                    let notice = serde_json::from_slice(&message.payload);
-                    if notice.is_ok_and(|notice| self.line.lock().hear(notice, roll_call_ends)) {
+                    let Ok(notice) = serde_json::from_slice(&message.payload) else { continue };
+                    self.last_release.hear(&notice, env.now() + peers.allow(RELEASE_TIMEOUT, 2));
+                    if self.line.lock().hear(notice, roll_call_ends) {
                         self.announce.notify_one();
                     }
                 }

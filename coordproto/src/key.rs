@@ -358,11 +358,12 @@ impl Resource {
             }
         }
         let name = std::str::from_utf8(&bytes[..len]).expect("its parts are text");
-        let own = Resource::key_of(name)?;
-        if own != *key {
+        // A key without an escape has no second spelling, and its first segment is a valid class.
+        let is_plain = key.0.contains('.') && !key.0.contains('=');
+        if !is_plain && Resource::key_of(name)? != *key {
             return Err(BadArgument::new("key", key.as_str(), "not the key of the resource that it names"));
         }
-        Ok(Resource { name: name.into(), key: own })
+        Ok(Resource { name: name.into(), key: key.clone() })
     }
 
     /// The whole name.

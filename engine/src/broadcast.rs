@@ -161,7 +161,7 @@ impl Broadcast {
     /// How often the connection was lost. A message that was sent meanwhile is missing.
     pub fn losses(&self) -> u64 {
         match &self.medium {
-            Medium::Nats(jetstream) => jetstream.link().borrow().losses,
+            Medium::Nats(jetstream) => jetstream.losses(),
             #[cfg(feature = "simulation")]
             Medium::Simulated(_, link) => link.losses(),
             Medium::Memory(_) => 0,

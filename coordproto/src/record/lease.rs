@@ -113,7 +113,9 @@ impl LeaseRecord {
     /// # Errors
     /// As [`LeaseRecord::decode`].
     pub fn decode_with_base(value: &[u8], revision: u64) -> Result<(LeaseRecord, Option<u64>), Cause> {
-        let mut record: LeaseRecord = serde_json::from_slice(value).map_err(Cause::undecodable)?;
+        // One check of the whole text is faster than the parser's check of each string.
+        let text = str::from_utf8(value).map_err(Cause::undecodable)?;
+        let mut record: LeaseRecord = serde_json::from_str(text).map_err(Cause::undecodable)?;
         let base = record.base.take().filter(|_| record.epoch.is_none());
         if let Some(base) = base {
             let token = base.checked_add(revision).ok_or_else(|| Cause::undecodable("its base is too high"))?;

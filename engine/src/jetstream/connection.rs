@@ -262,6 +262,11 @@ impl Jetstream {
         self.0.desk.link.subscribe()
     }
 
+    /// How often the connection was lost. The count rises before the pending requests end.
+    pub(crate) fn losses(&self) -> u64 {
+        self.0.desk.counters.disconnects.load(Ordering::Relaxed)
+    }
+
     /// Returns a future that closes the connection for all its handles. The future itself does not keep the connection open.
     pub fn closer(&self) -> impl Future<Output = ()> + Send + use<> {
         let inner = Arc::downgrade(&self.0);

@@ -2,7 +2,7 @@
 //!
 //! Uses `pending`. Tests: in this file.
 
-use std::fmt::Write as _;
+use core::fmt::NumBuffer;
 use std::future::poll_fn;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
@@ -112,8 +112,9 @@ impl ReplyRouter {
         let key = board.waiters.insert(deadline, resend, room);
         let reply = carve(&mut board.block, |block| {
             block.put_slice(self.prefix.as_bytes());
-            // Writing into a growing buffer cannot fail.
-            let _ = write!(block, "{}.{}", key.slot, key.generation);
+            block.put_slice(key.slot.format_into(&mut NumBuffer::new()).as_bytes());
+            block.put_u8(b'.');
+            block.put_slice(key.generation.format_into(&mut NumBuffer::new()).as_bytes());
         });
         self.look_by(board, deadline.min(resend));
         (Waiting { desk: self, key }, Subject::try_from(reply).expect("a str and digits are UTF-8"))

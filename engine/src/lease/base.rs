@@ -36,8 +36,8 @@ use crate::store::{Bucket, Expect, Put, Write};
 /// How long a check lasts. A bucket that loses writes is away for longer, and a restore waits this long.
 pub const CHECK_LIFETIME: Duration = Duration::from_secs(1);
 
-/// A claim starts the next check when the last one is this old.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A claim starts the next check when the last one is this old. A check costs the brokers as much as 15 claims in a burst.
+const CHECK_INTERVAL: Duration = Duration::from_millis(700);
 
 const OP: &str = "open base";
 
@@ -162,7 +162,7 @@ impl<B: Bucket> TokenBase<B> {
     }
 
     /// Whether the claim that was stored under `base` at `revision` may be granted. If not, the base has changed.
-    pub(super) async fn confirms(&self, base: u64, revision: u64) -> Result<bool, Unknown> {
+    pub(super) async fn confirms(self: &Arc<Self>, base: u64, revision: u64) -> Result<bool, Unknown> {
         let begun = self.openings_begun.load(Ordering::SeqCst);
         let decides = |opening: &Opening| {
             // An opening that began after the write needs no lifetime, because a base never returns.
@@ -177,6 +177,8 @@ impl<B: Bucket> TokenBase<B> {
         if let Some(opening) = self.opening_if(decides) {
             return Ok(opening.base == base);
         }
+        // The check may have ended during the write. Another one costs less than an opening.
+        self.refresh_check();
         self.await_check().await;
         let opening = self.open_unless(0, decides).await?;
         if !decides(&opening) {

@@ -95,8 +95,8 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// A request that breaks a rule, before anything is sent. Or unknown; the write is then rolled back in the
     /// background.
-    pub async fn claim(&self, terms: &LeaseRequest) -> Result<Claim, Error> {
-        self.claim_as(terms, ClaimMode::Own).await
+    pub fn claim(&self, terms: &LeaseRequest) -> impl Future<Output = Result<Claim, Error>> {
+        self.claim_as(terms, ClaimMode::Own)
     }
 
     pub(crate) fn claim_as(&self, terms: &LeaseRequest, mode: ClaimMode) -> impl Future<Output = Result<Claim, Error>> {
@@ -172,7 +172,10 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         terms.check(inner.lease_ttl)?;
         let resource = &terms.resource;
         let record = inner.largest_record(terms);
-        check_size(inner.bucket(resource), resource.key(), encoded_len(&record))?;
+        let bucket = inner.bucket(resource);
+        if !certainly_fits(terms, bucket.value_bytes_max()) {
+            check_size(bucket, resource.key(), encoded_len(&record))?;
+        }
         Ok(ClaimAttempt {
             rollback: RollbackGuard::new(inner, terms, record),
             inner,
@@ -354,7 +357,16 @@ impl<B: Bucket> LeasesInner<B> {
     }
 }
 
-/// The length of an encoded record, without allocating it. Every claim checks it, and hardly any is too large.
+/// Whether a claim's record has at most `limit` bytes, as far as that shows without encoding it.
+fn certainly_fits(terms: &LeaseRequest, limit: usize) -> bool {
+    const ESCAPED_BYTES_MAX: usize = "\\u0000".len();
+    /// More than the names of all fields, and the values of the others.
+    const OTHER_BYTES: usize = 256;
+    let text_bytes = terms.resource.name().len() + terms.owner.len();
+    terms.meta.is_none() && text_bytes * ESCAPED_BYTES_MAX + OTHER_BYTES <= limit
+}
+
+/// The length of an encoded record, without allocating it.
 fn encoded_len(record: &LeaseRecord) -> usize {
     let mut length = ByteCounter(0);
     serde_json::to_writer(&mut length, record).expect("a record of strings, numbers and JSON values always encodes");

@@ -5,7 +5,6 @@
 //!
 //! Uses batched reads of any replica. Tests: `tests/src/cases/lease_claim.rs` and `lease_many.rs`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -14,6 +13,7 @@ use coordproto::key::{Key, Resource};
 use coordproto::lease::{KnownVersion, LeaseRequest, ends_by_age};
 use coordproto::listing::Version;
 use coordproto::slot::DUTY_TTL_MAX;
+use foldhash::HashMap;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 
@@ -176,6 +176,6 @@ async fn copy_of<B: Bucket>(bucket: &B, resources: &[&Resource]) -> Result<HashM
     let names: Vec<&str> = resources.iter().map(|resource| resource.key().as_str()).collect();
     Ok(match bucket.copy(&names, bucket.deadline()).await? {
         Copy::Whole(copy) => copy.entries.into_iter().collect(),
-        Copy::TooMuch => HashMap::new(),
+        Copy::TooMuch => HashMap::default(),
     })
 }

@@ -7,7 +7,6 @@
 //!
 //! Uses only the clocks of [`Env`]. Tests: in this file.
 
-use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -17,6 +16,7 @@ use coordproto::answer::Cause;
 use coordproto::key::Resource;
 use coordproto::lease::KnownVersion;
 use coordproto::record::lease::LeaseRecord;
+use foldhash::HashMap;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 

@@ -247,7 +247,10 @@ impl<S: Store> Leases<S> {
     }
 
     /// As [`Leases::list`], after a new barrier. A bucket with one replica has no other leader, and needs none.
-    pub(crate) async fn list_by_quorum(&self, class: &Class) -> Result<Vec<LeaseView>, Unknown> {
+    ///
+    /// # Errors
+    /// Unknown.
+    pub async fn list_by_quorum(&self, class: &Class) -> Result<Vec<LeaseView>, Unknown> {
         let listing = Box::pin(async {
             let bucket = self.inner.bucket_of(class.as_str());
             let consistency = if bucket.replicas() > 1 {

@@ -35,6 +35,21 @@ pub(super) struct FoundRecord {
 }
 
 impl FoundRecord {
+    /// The version as a record that is not live.
+    fn decode(Version { revision, written, value }: &Version) -> Result<FoundRecord, Cause> {
+        let decoded = value.as_deref().map(|value| LeaseRecord::decode_with_base(value, *revision)).transpose()?;
+        let (record, claim_base) = decoded.unzip();
+        let claim_base = claim_base.flatten();
+        Ok(FoundRecord {
+            revision: *revision,
+            written: *written,
+            record,
+            claim_base,
+            live: false,
+            ends_by: Timestamp::MAX,
+        })
+    }
+
     pub(super) fn token(&self) -> Option<u64> {
         self.record.as_ref()?.epoch
     }
@@ -103,33 +118,47 @@ impl<B: Bucket> LeasesInner<B> {
         version: Option<Version>,
         clock: Option<Timestamp>,
     ) -> Result<Option<FoundRecord>, Unknown> {
-        let Some(Version { revision, written, value }) = version else { return Ok(None) };
-        let found =
-            FoundRecord { revision, written, record: None, claim_base: None, live: false, ends_by: Timestamp::MAX };
-        let Some(value) = value else { return Ok(Some(found)) };
-        let unreadable = |cause| Unknown::settled("read", resource.name(), cause);
-        let (record, claim_base) = LeaseRecord::decode_with_base(&value, revision).map_err(unreadable)?;
-        if clock.is_none() && record.owner.is_some() && self.outlives_its_age(resource, written) {
+        let Some(version) = version else { return Ok(None) };
+        let mut found =
+            FoundRecord::decode(&version).map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
+        let now = match (clock, &found.record) {
+            (Some(now), _) => now,
+            (None, Some(record)) if record.owner.is_some() => self.clock_for(resource, record, found.written).await?,
+            (None, _) => found.written,
+        };
+        found.live = self.was_live_at(&found, resource.class(), self.expiry(resource), now);
+        Ok(Some(found))
+    }
+
+    /// The time at which to judge a record that has an owner.
+    async fn clock_for(
+        &self,
+        resource: &Resource,
+        record: &LeaseRecord,
+        written: Timestamp,
+    ) -> Result<Timestamp, Unknown> {
+        if self.outlives_its_age(resource, written) {
             // The reply shows whether another process has raised the age.
             Box::pin(self.clock_of(resource.class())).await?;
         }
         let expiry = self.expiry(resource);
-        let has_deadline = record.owner.is_some() && self.has_deadline(&record, expiry);
-        let now = match clock {
-            Some(now) => now,
-            None if has_deadline => Box::pin(self.clock_of(resource.class())).await?,
-            None if record.owner.is_some() && record.needs_clock(expiry) => {
-                Box::pin(self.bucket(resource).clock()).await?
-            }
-            // It is released, or the bucket's age ends it, so no clock changes the result.
-            None => written,
-        };
-        let live = if has_deadline {
-            !self.deadlines_of(resource.class()).has_ended((revision, written), record.ttl(), now)
+        if self.has_deadline(record, expiry) {
+            Box::pin(self.clock_of(resource.class())).await
+        } else if record.needs_clock(expiry) {
+            Box::pin(self.bucket(resource).clock()).await
         } else {
-            record.is_live(written, expiry, now)
-        };
-        Ok(Some(FoundRecord { record: Some(record), claim_base, live, ..found }))
+            // The bucket's age ends it, so no clock changes the result.
+            Ok(written)
+        }
+    }
+
+    fn was_live_at(&self, found: &FoundRecord, class: &str, expiry: Expiry, now: Timestamp) -> bool {
+        let Some(record) = &found.record else { return false };
+        if record.owner.is_some() && self.has_deadline(record, expiry) {
+            !self.deadlines_of(class).has_ended((found.revision, found.written), record.ttl(), now)
+        } else {
+            record.is_live(found.written, expiry, now)
+        }
     }
 
     /// Every live record of a class in key order. A bound seat counts as live.
@@ -181,8 +210,12 @@ impl<B: Bucket> LeasesInner<B> {
         for (key, version) in entries {
             // A key that names no resource belongs to another writer's record.
             let Some(resource) = self.resource_at(&key) else { continue };
-            let found = self.evaluate_listed_record(&resource, Some(version), Some(clock)).await?;
-            listed.extend(found.map(|found| ListedRecord { expiry: self.expiry(&resource), resource, found }));
+            // An unreadable record makes the whole listing unknown, so the error names it for the operator.
+            let mut found =
+                FoundRecord::decode(&version).map_err(|cause| Unknown::settled("list", resource.name(), cause))?;
+            let expiry = self.expiry(&resource);
+            found.live = self.was_live_at(&found, class.as_str(), expiry, clock);
+            listed.push(ListedRecord { resource, expiry, found });
         }
         if !self.ends_by_age(class.as_str()) || self.seat_ttl().is_some() {
             Box::pin(self.mark_ended(class.as_str(), &mut listed, clock))
@@ -214,19 +247,5 @@ impl<B: Bucket> LeasesInner<B> {
             }
         }
         Ok(())
-    }
-
-    /// Evaluates one record of a listing. An unreadable one makes the whole listing unknown, so the error names it for
-    /// the operator.
-    async fn evaluate_listed_record(
-        &self,
-        resource: &Resource,
-        version: Option<Version>,
-        clock: Option<Timestamp>,
-    ) -> Result<Option<FoundRecord>, Unknown> {
-        self.evaluate_record(resource, version, clock).await.map_err(|unknown| match unknown.cause {
-            Cause::Undecodable(_) => unknown.during("list", resource.name()),
-            _ => unknown.during("list", resource.class()),
-        })
     }
 }

@@ -165,7 +165,7 @@ impl Nats {
             notes: Arc::new(notes),
             is_checking_rollback: Arc::default(),
             size: Arc::default(),
-            loss: Arc::new(LossWatch::new(self.jetstream.link().borrow().losses)),
+            loss: Arc::new(LossWatch::new(self.jetstream.losses())),
         })
     }
 
@@ -699,7 +699,7 @@ impl Bucket for NatsBucket {
         }
         let info = self.info(None, by).await?.ok_or_else(|| self.stream_not_found("info"))?;
         let stream = stream_state(&info);
-        let resets = self.jetstream.link().borrow().losses + self.jetstream.restarts();
+        let resets = self.jetstream.losses() + self.jetstream.restarts();
         let origin = Origin::new(info.created, info.leader_since(), resets);
         Ok(Some(Head::new(stream, info.first_seq, info.bytes(), origin)))
     }

@@ -16,6 +16,17 @@ use crate::store::counting::Counting;
 use crate::store::faulty::{Fault, Faulty, Verb};
 use crate::store::memory::Memory;
 
+#[tokio::test(start_paused = true)]
+async fn record_that_certainly_fits_is_within_the_limit() {
+    let env = Env::seeded(1);
+    let leases = Leases::open(env.clone(), &Memory::new(env), &Config::default()).await.unwrap();
+    for text in ["a".to_owned(), "\u{1}".repeat(300)] {
+        let terms = LeaseRequest::new(Resource::parse(&format!("a:{text}")).unwrap(), text, Duration::MAX);
+        let bytes = encoded_len(&leases.inner.largest_record(&terms));
+        assert!(!certainly_fits(&terms, bytes - 1) && certainly_fits(&terms, bytes + 200), "{bytes}");
+    }
+}
+
 #[test]
 fn a_record_is_as_long_as_what_is_written_of_it() {
     let bare = LeaseRecord {

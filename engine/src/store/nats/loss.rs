@@ -44,7 +44,7 @@ impl NatsBucket {
             return unknown;
         }
         let is_lost = self.loss.is_lost.load(Ordering::Relaxed);
-        let connection_losses = self.jetstream.link().borrow().losses;
+        let connection_losses = self.jetstream.losses();
         let has_reconnected = connection_losses != self.loss.found_after_losses.load(Ordering::Relaxed);
         if (is_denied || is_lost || has_reconnected) && !self.loss.is_inquiring.swap(true, Ordering::AcqRel) {
             // The caller does not wait for it, because a description gets no reply during an election.

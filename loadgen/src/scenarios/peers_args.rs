@@ -52,7 +52,7 @@ pub(crate) struct PeersArgs {
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) against: Vec<Alternative>,
-    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover, handover, crash, lock; defaults to all but the last six.
+    /// Operations to measure: claim, renew, renew_burst, list, release, reclaim, list_resting, list_first, list_changed, reclaim_offered, claim_used, failover, handover, crash, lock, freeze; defaults to all but the last seven.
     #[arg(long, value_name = "NAME[,NAME]", value_enum, value_delimiter = ',', hide_possible_values = true)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) work: Vec<Work>,
@@ -73,7 +73,7 @@ pub(crate) enum Alternative {
     /// A lease for each node.
     EtcdNode,
     Baseline,
-    /// `wait_for` of the library, beside the HTTP route. It has only a handover.
+    /// The library on brokers without nodes. It has only a handover and a failover.
     Library,
     /// A lease for each node, and one transaction for the claims of a burst. It only claims and releases.
     EtcdBatch,
@@ -101,11 +101,12 @@ pub(crate) enum Work {
     Handover,
     Crash,
     Lock,
+    Freeze,
 }
 
 #[cfg(all(feature = "peers", not(feature = "rollout")))]
 impl Work {
     pub(crate) fn needs_nodes(self) -> bool {
-        matches!(self, Work::Handover | Work::Crash)
+        matches!(self, Work::Failover | Work::Handover | Work::Crash | Work::Freeze)
     }
 }

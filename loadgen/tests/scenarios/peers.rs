@@ -159,12 +159,15 @@ fn round_trip_delays_the_claims_of_every_design() {
 
 #[test]
 fn failover_kills_a_leader_and_has_the_time_to_the_next_claim() {
-    let ended = Running::scenario("peers", "--work failover,crash --rounds 1 --brokers 1").end();
+    let ended =
+        Running::scenario("peers", "--work failover,crash,freeze --against etcd_node,library --rounds 1 --brokers 1")
+            .end();
     assert_eq!(ended.code, Some(0), "{}\n{}", ended.stderr, ended.stdout);
     let report = ended.report();
     valid(&report);
-    assert_eq!(report["ops"]["crash/engine"]["ok"], 1, "{}", ended.stderr);
-    assert_eq!(report["ops"]["failover/engine"]["ok"], 1, "{}", ended.stderr);
+    for turn in ["failover/engine", "failover/library", "crash/engine", "freeze/engine"] {
+        assert_eq!(report["ops"][turn]["ok"], 1, "{turn}: {}", ended.stderr);
+    }
     assert_eq!(report["params"]["ratios"]["failover"].is_object(), report["params"]["etcd"].is_string());
 }
 

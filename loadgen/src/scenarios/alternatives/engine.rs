@@ -1,4 +1,5 @@
-//! The engine's own leases and records. A claim gives a fencing token, and the leader certifies a listing.
+//! The engine's own leases and records. A claim gives a fencing token, and a quorum confirms a listing of seats, as in
+//! `Coordination::list`.
 //!
 //! Uses [`engine::lease`] and [`engine::store`]. Tests: `loadgen/tests/scenarios/peers.rs`.
 
@@ -114,7 +115,7 @@ impl Leases for Engine {
     }
 
     async fn list(&self) -> Result<Vec<LeaseView>, Failed> {
-        self.0[0].list(&Class::seat(), &ReadConsistency::Leader).await.map_err(failed)
+        self.0[0].list_by_quorum(&Class::seat()).await.map_err(failed)
     }
 
     fn holdings(listing: Vec<LeaseView>) -> Vec<Holding> {

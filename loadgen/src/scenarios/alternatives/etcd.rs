@@ -12,6 +12,7 @@ use etcd_client::{
     PutOptions, Txn, TxnOp,
 };
 use futures_util::future::join_all;
+use rustix::process::Signal;
 use tempfile::TempDir;
 use testbed::free_port;
 use testbed::network::ANY;
@@ -92,9 +93,10 @@ impl Cluster {
         Err("etcd has no leader".to_owned())
     }
 
-    /// Kills a member, and waits until it has ended.
-    pub(super) async fn kill(&mut self, member: usize) -> Result<(), Failed> {
-        self.members[member].kill().await.map_err(failed)
+    /// Sends a member a signal.
+    pub(super) fn signal(&self, member: usize, signal: Signal) -> Result<(), Failed> {
+        let pid = self.members[member].id().ok_or("the member has ended")?;
+        testbed::process::signal(pid, signal).map_err(failed)
     }
 
     /// The members' names and process ids.

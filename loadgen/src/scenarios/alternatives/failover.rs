@@ -1,4 +1,4 @@
-//! The time from the kill of a leader to the next granted claim. Each turn has a new cluster of three, with default timers.
+//! The longest pause of grants after the loss of a leader. Each turn has a new cluster of three, with default timers.
 //!
 //! Tests: `loadgen/tests/scenarios/peers.rs`.
 
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ::engine::env::Instant;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use rustix::process::Signal;
 
 use super::engine::Engine;
 use super::etcd::Cluster;
@@ -22,21 +23,27 @@ const CLAIM_EVERY: Duration = Duration::from_millis(50);
 const GRANTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a cluster runs before the kill. Its first election has shorter timers.
 const RUNS_FOR: Duration = Duration::from_secs(2);
+/// How long the grants go on after the signal. A leader may still grant a claim, and a second pause may follow the first.
+const WATCHED_FOR: Duration = Duration::from_secs(2);
 
 /// The seconds without a granted claim. `None` if the turn failed.
 pub(super) async fn turn(run: &Run, turn: &'static str) -> Option<f64> {
+    let signal = if turn.starts_with("freeze/") { Signal::STOP } else { Signal::KILL };
     let outage = match turn {
-        "failover/engine" => Box::pin(of_engine(run)).await,
+        "failover/library" => Box::pin(of_brokers(run)).await,
         #[cfg(feature = "rollout")]
-        "crash/engine" => Box::pin(of_nodes(run)).await,
-        _ => Box::pin(of_etcd(run)).await,
+        "failover/engine" | "freeze/engine" => Box::pin(of_nodes(run, signal, Some(signal))).await,
+        #[cfg(feature = "rollout")]
+        "crash/engine" => Box::pin(of_nodes(run, signal, None)).await,
+        _ => Box::pin(of_etcd(run, signal)).await,
     };
     let (killed, granted) = outage.inspect_err(|error| tracing::warn!(turn, error, "failover_turn_failed")).ok()?;
     run.recorder.op(turn).arrival(killed).start(killed).finish(Outcome::Ok, granted, 0);
     Some(granted.since(killed).as_secs_f64())
 }
 
-async fn of_engine(run: &Run) -> Result<(Instant, Instant), Failed> {
+/// Brokers without nodes, as in an external NATS. Their own timer decides.
+async fn of_brokers(run: &Run) -> Result<(Instant, Instant), Failed> {
     let target = Target::embedded(MEMBERS, &run.env, run.network.get()).await.map_err(failed)?;
     let config = ::engine::lease::Config { replicas: MEMBERS, ..Default::default() };
     let store = target.store(0).await.map_err(failed)?;
@@ -52,42 +59,42 @@ async fn of_engine(run: &Run) -> Result<(Instant, Instant), Failed> {
     outage
 }
 
-/// Kills only the node of the leading member. Its broker still grants leases for a moment, so this returns the longest pause.
+/// Signals the node of the leading member, and perhaps its broker. Another member gets the claims over HTTP.
 #[cfg(feature = "rollout")]
-async fn of_nodes(run: &Run) -> Result<(Instant, Instant), Failed> {
+async fn of_nodes(run: &Run, to_node: Signal, to_broker: Option<Signal>) -> Result<(Instant, Instant), Failed> {
     let env = &run.env;
+    let signal = |pid, signal| testbed::process::signal(pid, signal).map_err(failed);
     let nodes = super::handover::http::Nodes::start(run).await?;
     env.sleep(RUNS_FOR).await;
     let leader = nodes.gather().await?;
-    env.sleep(RUNS_FOR).await;
-    testbed::process::signal(leader, rustix::process::Signal::KILL).map_err(failed)?;
-    let claim = async |name: &str| nodes.claim(1, name, 0).await;
-    let pause = longest_pause(run, RUNS_FOR, claim).await;
+    env.sleep(RUNS_FOR + env.jitter(RUNS_FOR / 2)).await;
+    // The broker comes first, because the end of its node would make it hand over.
+    to_broker.map_or(Ok(()), |to_broker| signal(leader.broker, to_broker))?;
+    signal(leader.node, to_node)?;
+    let pause = longest_pause(run, async |name: &str| nodes.claim(1, name, 0).await).await;
+    if to_broker == Some(Signal::STOP) {
+        signal(leader.broker, Signal::KILL)?;
+    }
     nodes.stop(env).await;
     pause
 }
 
-async fn of_etcd(run: &Run) -> Result<(Instant, Instant), Failed> {
+async fn of_etcd(run: &Run, signal: Signal) -> Result<(Instant, Instant), Failed> {
     let members = usize::from(MEMBERS);
-    let mut cluster = Cluster::start(run, members).await.map_err(failed)?.ok_or("etcd is not in PATH")?;
+    let cluster = Cluster::start(run, members).await.map_err(failed)?.ok_or("etcd is not in PATH")?;
     let leases = EtcdNode::open(&cluster, members, Transactions::ForEachSeat).await.map_err(failed)?;
     run.env.sleep(RUNS_FOR).await;
     let leader = cluster.leader().await?;
-    cluster.kill(leader).await?;
+    cluster.signal(leader, signal)?;
     until_granted(run, &leases, (leader + 1) % members).await
 }
 
-/// Returns now, and when the first claim of a node was granted.
 async fn until_granted(run: &Run, leases: &impl Leases, node: usize) -> Result<(Instant, Instant), Failed> {
-    longest_pause(run, Duration::ZERO, async |name: &str| leases.claim(node, name).await).await
+    longest_pause(run, async |name: &str| leases.claim(node, name).await).await
 }
 
-/// The longest time without a grant, from now until the first grant after `watched`.
-async fn longest_pause<T>(
-    run: &Run,
-    watched: Duration,
-    claim: impl AsyncFn(&str) -> Claimed<T>,
-) -> Result<(Instant, Instant), Failed> {
+/// The longest time without a grant, from now until the first grant after [`WATCHED_FOR`].
+async fn longest_pause<T>(run: &Run, claim: impl AsyncFn(&str) -> Claimed<T>) -> Result<(Instant, Instant), Failed> {
     let env = &run.env;
     let killed = run.env.now();
     let mut last = killed;
@@ -102,7 +109,7 @@ async fn longest_pause<T>(
         if let Ok(Some(_lease)) = claimed {
             let pause = (std::mem::replace(&mut last, env.now()), last);
             longest = std::cmp::max_by_key(longest, pause, |(from, to)| to.since(*from));
-            if last >= killed + watched {
+            if last >= killed + WATCHED_FOR {
                 return Ok(longest);
             }
         }

@@ -150,6 +150,7 @@ impl Scenario for Alternatives {
             "list_resting/engine",
             "failover/engine",
             "crash/engine",
+            "freeze/engine",
             "handover/engine",
             "lock/engine",
         ]
@@ -273,7 +274,7 @@ impl Alternatives {
     async fn turn(&self, designs: &mut Designs, turn: &'static str, round: usize) -> Option<f64> {
         let slice = self.args.slice(&self.run);
         match (parts(turn).1, is_of_records(turn)) {
-            _ if matches!(parts(turn).0, "failover" | "crash") => failover::turn(&self.run, turn).await,
+            _ if matches!(parts(turn).0, "failover" | "crash" | "freeze") => failover::turn(&self.run, turn).await,
             _ if matches!(parts(turn).0, "handover" | "lock") => median(&handover::turn(&self.run, turn).await?),
             ("baseline", _) => self.raw_turn(designs.testbed.as_ref()?, turn).await,
             ("engine", true) => median(&designs.engine_records.as_mut()?.list(turn, slice).await),

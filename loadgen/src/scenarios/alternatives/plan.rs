@@ -14,7 +14,7 @@ const HELD: &str = "held/engine held/kv held/etcd held/etcd_node held/etcd_batch
 const CLEAR: &str = "clear/engine clear/kv clear/etcd clear/etcd_node clear/etcd_batch clear/raw";
 
 /// The operations in their order, each with its turns.
-const TURNS: [(Work, &str); 15] = [
+const TURNS: [(Work, &str); 16] = [
     (Work::Claim, "claim/engine claim/kv claim/etcd claim/etcd_node claim/etcd_batch claim/raw"),
     (Work::Renew, "renew/engine renew/kv renew/etcd renew/etcd_node"),
     (Work::RenewBurst, "renew_burst/engine renew_burst/kv renew_burst/etcd renew_burst/etcd_node renew_burst/baseline"),
@@ -33,19 +33,28 @@ const TURNS: [(Work, &str); 15] = [
     (Work::ListResting, "list_resting/engine list_resting/etcd"),
     (Work::ListFirst, "list_first/engine list_first/baseline"),
     (Work::ListChanged, "list_changed/engine list_changed/baseline"),
-    (Work::Failover, "failover/engine failover/etcd_node"),
+    (Work::Failover, "failover/engine failover/etcd_node failover/library"),
     (Work::Handover, "handover/engine handover/etcd handover/library"),
     (Work::Crash, "crash/engine crash/etcd_node"),
     (Work::Lock, "lock/engine lock/etcd"),
+    (Work::Freeze, "freeze/engine freeze/etcd_node"),
 ];
 
 /// The operations that need no claimed seats.
-const WITHOUT_SEATS: [Work; 7] =
-    [Work::Failover, Work::Handover, Work::Crash, Work::Lock, Work::ListResting, Work::ListFirst, Work::ListChanged];
+const WITHOUT_SEATS: [Work; 8] = [
+    Work::Failover,
+    Work::Handover,
+    Work::Crash,
+    Work::Lock,
+    Work::Freeze,
+    Work::ListResting,
+    Work::ListFirst,
+    Work::ListChanged,
+];
 
 /// The operations that only `--work` chooses.
-const ON_REQUEST: [Work; 6] =
-    [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover, Work::Handover, Work::Crash, Work::Lock];
+const ON_REQUEST: [Work; 7] =
+    [Work::ReclaimOffered, Work::ClaimUsed, Work::Failover, Work::Handover, Work::Crash, Work::Lock, Work::Freeze];
 
 /// Every turn that a run can have.
 pub(super) fn all() -> impl Iterator<Item = &'static str> {
@@ -125,7 +134,7 @@ mod tests {
     #[test]
     fn round_without_flags_has_every_turn_but_those_on_request() {
         assert!(!round("").contains("handover"));
-        let on_request = "--work reclaim_offered,claim_used,failover,handover,crash,lock";
+        let on_request = "--work reclaim_offered,claim_used,failover,handover,crash,lock,freeze";
         let round = round("") + " " + &round(on_request);
         assert!(["library", "etcd_batch", "raw"].iter().all(|design| !round.contains(design)));
         let against = "--against library,etcd_batch,raw";

@@ -52,8 +52,8 @@ pub(super) fn remarks(ratios: &BTreeMap<String, OfOperation>) -> impl Iterator<I
     ratios.iter().map(|(operation, designs)| {
         let figure = match operation.as_str() {
             "renew" => "CPU of the servers",
-            "failover" | "crash" | "handover" | "lock" | "renew_latency" | "list" | "list_resting" | "list_first"
-            | "list_changed" => "median time",
+            "failover" | "crash" | "freeze" | "handover" | "lock" | "renew_latency" | "list" | "list_resting"
+            | "list_first" | "list_changed" => "median time",
             _ => "rate",
         };
         let one = |(design, ratio): (&String, &Ratio)| {

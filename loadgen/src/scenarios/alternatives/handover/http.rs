@@ -28,6 +28,12 @@ pub(crate) struct Nodes {
     _dir: TempDir,
 }
 
+/// The process ids of the member that leads.
+pub(crate) struct Leader {
+    pub(crate) node: u32,
+    pub(crate) broker: u32,
+}
+
 impl Nodes {
     /// Starts the nodes, and waits until each grants a lease.
     pub(crate) async fn start(run: &Run) -> Result<Nodes, Failed> {
@@ -63,13 +69,17 @@ impl Nodes {
         }
     }
 
-    /// Makes the first member lead all buckets, and returns its node's process.
-    pub(crate) async fn gather(&self) -> Result<u32, Failed> {
+    /// Makes the first member lead all buckets, and returns its processes.
+    pub(crate) async fn gather(&self) -> Result<Leader, Failed> {
         let node = &self.all[0];
         let mut command = testbed::node::command(None).map_err(failed)?;
         command.args(["lead", &node.name]).env("CREWLET_API", &node.url).env("CREWLET_API_TOKEN", &node.token);
         let ended = command.output().await.map_err(failed)?;
-        node.pid().filter(|_| ended.status.success()).ok_or_else(|| String::from_utf8_lossy(&ended.stderr).into_owned())
+        if !ended.status.success() {
+            return Err(String::from_utf8_lossy(&ended.stderr).into_owned());
+        }
+        let processes = node.pid().zip(node.broker_pid());
+        processes.map(|(node, broker)| Leader { node, broker }).ok_or_else(|| format!("{} has ended", node.name))
     }
 
     pub(crate) async fn claim(&self, member: usize, name: &str, wait_seconds: u64) -> Claimed<HeldLease> {

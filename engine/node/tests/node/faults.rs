@@ -6,7 +6,7 @@ mod crashes;
 mod damage;
 mod database;
 mod disk;
-mod early_elections;
+pub(crate) mod early_elections;
 mod elections;
 mod fitness;
 mod links;

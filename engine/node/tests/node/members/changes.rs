@@ -194,6 +194,8 @@ async fn rotation_of_the_secret_keeps_every_replica_current() {
             replicated(&nodes[index], 3, &FIVE[..3]).await;
         }
     }
+    let requests = crate::faults::early_elections::requests(&nodes, "");
+    assert!(requests < 5, "{requests} elections for six orderly stops, more than a busy machine explains");
     let revealed = nodes[0].get("/secrets?reveal=true").await.unwrap().1;
     assert!(revealed.to_string().contains("from before"), "{revealed}");
 

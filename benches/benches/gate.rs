@@ -11,7 +11,7 @@ use benches::plant::{Plant, planted};
 use benches::results::Results;
 use benches::timed::base_worker::worker_of;
 use benches::timed::judge::{CALIBRATIONS, GATE, Judged, Limits, Measured, judge, limits, results};
-use benches::timed::rows::{LIMITS, ROWS, Row, chosen};
+use benches::timed::rows::{LIMITS, ROWS, Row, chosen, take_newer};
 use benches::timed::stand::{WORKER, check_clock, measure};
 use benches::timed::worker;
 use engine::env::Env;
@@ -34,7 +34,7 @@ fn main() -> ExitCode {
 
 /// `None` if the run wrote the limits.
 fn gate(arguments: &[String]) -> Result<Option<Results>, String> {
-    let rows = chosen(arguments)?;
+    let mut rows = chosen(arguments)?;
     let planted = planted()?;
     if let Some(planted) = planted.as_ref().filter(|planted| rows.iter().all(|row| row.name != planted.name)) {
         return Err(format!("{planted}: planted, and not among the chosen rows"));
@@ -49,6 +49,10 @@ fn gate(arguments: &[String]) -> Result<Option<Results>, String> {
     };
     let base_name = base.as_ref().map_or_else(|| "the working tree without the plant".to_owned(), Base::to_string);
     println!("gate: the base is {base_name}");
+    let newer = base.as_ref().map_or(Ok(Vec::new()), |base| take_newer(&mut rows, base))?;
+    if rows.is_empty() {
+        return Err("the base has none of these rows: set CREWLET_BASE to a later commit".to_owned());
+    }
     let base_program = base.as_ref().map_or_else(|| Ok(tree.clone()), worker_of)?;
     if let Some(base) = &base
         && is_written()?
@@ -56,7 +60,9 @@ fn gate(arguments: &[String]) -> Result<Option<Results>, String> {
         return calibrate(base, &base_program, &rows).map(|()| None);
     }
     let judged = compare([&base_program, &tree], &rows, planted.as_ref())?;
-    Ok(Some(results(&judged, ROWS.len(), base_name)))
+    let mut results = results(&judged, ROWS.len(), base_name);
+    results.notes.extend(newer.iter().map(|row| format!("{}: left out, because the base lacks this row", row.name)));
+    Ok(Some(results))
 }
 
 fn compare(programs: [&Path; 2], rows: &[Row], planted: Option<&Plant>) -> Result<Vec<Judged>, String> {

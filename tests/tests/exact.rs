@@ -184,6 +184,7 @@ async fn count(env: &Env, nats: &Nats, watched: Watched, config: Config) -> Vec<
     Box::pin(bursts(&mut found, gauge, &leases, &peer)).await;
     Box::pin(locks(&mut found, gauge, &leases)).await;
     Box::pin(handovers(&mut found, gauge, nats, &config)).await;
+    Box::pin(calls_of_the_guide(&mut found, gauge, nats, &config)).await;
     found.rows
 }
 
@@ -302,6 +303,58 @@ async fn handovers(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Conf
             [requests, rounds, bytes_out, bytes_in, uncounted]
         })
         .await;
+}
+
+/// What a program calls. Each includes the work of the engine's tasks, whose order decides the allocations.
+async fn calls_of_the_guide(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Config) {
+    let Config { prefix, lease_ttl, replicas } = config.clone();
+    let options = Options { node: Some("n3".to_owned()), prefix, replicas, lease_ttl };
+    let opened = Box::pin(Coordination::open(gauge.jetstream.env().clone(), store, options)).await;
+    let program = opened.expect("the buckets open");
+    let uncounted = found.counting;
+    let without_allocations = |((), mut counts): ((), Counts)| {
+        counts[4] = uncounted;
+        counts
+    };
+
+    let lock = async || {
+        let lease = program.wait_for("lock:free", lease_ttl).await.expect("it is free");
+        assert_eq!(lease.release().await, Ok(true));
+    };
+    let operation = "wait_for a free lock, and release it";
+    found.of(operation, async |_| without_allocations(gauge.counted(Box::pin(lock())).await)).await;
+
+    let campaign = async || {
+        let lease = program.campaign("leader:free", lease_ttl, "10.0.0.1:80").await.expect("it is free");
+        assert_eq!(lease.release().await, Ok(true));
+    };
+    let operation = "campaign without a rival, and release";
+    found.of(operation, async |_| without_allocations(gauge.counted(Box::pin(campaign())).await)).await;
+
+    let budget = program.budget("models", "UTC").per_day(9_999_999).await.expect("the bucket opens");
+    let charge = async || assert!(matches!(budget.charge(10_000).await, Ok(Ok(_))));
+    found.of("charge a Budget", async |_| without_allocations(gauge.counted(Box::pin(charge())).await)).await;
+    let reserve = async || {
+        let reserved = budget.reserve(20_000).await.expect("nothing is failing").expect("it fits");
+        reserved.settle(10_000).await.expect("nothing is failing");
+    };
+    let operation = "reserve and settle in a Budget";
+    found.of(operation, async |_| without_allocations(gauge.counted(Box::pin(reserve())).await)).await;
+
+    let mut shards = program.shards("orders", 0..0).await.expect("the names are valid");
+    let mut all = Vec::new();
+    let mut add_shards = async |n: usize| {
+        shards.set_names(n as u64 + 1, 1000..1000 + (n + 1) * SEATS).expect("the version is higher");
+        for _ in 0..SEATS {
+            all.push(shards.next().await);
+        }
+    };
+    let once = async |n| {
+        // This claim starts a check of the base if one is due, so the burst rarely does.
+        Box::pin(lock()).await;
+        without_allocations(gauge.counted(Box::pin(add_shards(n))).await)
+    };
+    found.repeated(BURSTS, "get 100 new shards", once).await;
 }
 
 async fn many<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {

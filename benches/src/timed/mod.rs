@@ -7,6 +7,7 @@ pub mod base_worker;
 mod cpu;
 pub mod judge;
 mod leaders;
+mod program;
 pub mod rows;
 mod side;
 pub mod stand;

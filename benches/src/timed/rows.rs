@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use crate::base::Base;
 use crate::baseline::Table;
 
 /// The limits of each row: how many percent more than the base it may take of the brokers' CPU, the engine's CPU, and time.
@@ -30,6 +31,7 @@ impl Row {
         Duration::from_millis(match self.operation {
             // A shorter run varies by as much as the row's limit.
             "renew-all" => 12_000,
+            "shards" => 4_000,
             _ if self.seats > 100 => 4_000,
             _ => 1_400,
         })
@@ -41,7 +43,7 @@ const fn row(name: &'static str, members: u8, operation: &'static str, seats: us
 }
 
 /// Every row. One broker lists by another protocol, and its renewal shows a write without replication.
-pub const ROWS: [Row; 15] = [
+pub const ROWS: [Row; 19] = [
     row("three brokers: claim and release a seat", 3, "claim-release", 0, 3),
     row("three brokers: claim a fresh seat", 3, "claim-fresh", 0, 4),
     row("three brokers: claim 100 fresh seats at once", 3, "claim-fresh-100", 0, 1),
@@ -54,6 +56,10 @@ pub const ROWS: [Row; 15] = [
     row("three brokers: charge a seat and its company", 3, "charge", 0, 6),
     row("three brokers: put a record", 3, "put", 0, 15),
     row("three brokers: get a record", 3, "get", 0, 60),
+    row("three brokers: wait_for a free lock, and release it", 3, "wait-for", 0, 3),
+    row("three brokers: campaign and release, with an observer", 3, "campaign", 0, 2),
+    row("three brokers: replace the 100 shards of a process", 3, "shards", 0, 1),
+    row("three brokers: spend, reserve and settle a Budget", 3, "budget", 0, 2),
     row("one broker: renew a seat", 1, "renew", 100, 40),
     row("one broker: list 100 seats, certified by the leader", 1, "list", 100, 15),
     row("one broker: list 10,000 seats, first time", 1, "list-first", 10_000, 1),
@@ -69,6 +75,15 @@ pub fn chosen(parts: &[String]) -> Result<Vec<Row>, String> {
         Some(part) => Err(format!("no row has {part} in its name")),
         None => Ok(ROWS.into_iter().filter(matches).collect()),
     }
+}
+
+/// Takes the rows out whose operation the base's worker lacks, and returns them.
+///
+/// # Errors
+/// The base has no rows.
+pub fn take_newer(rows: &mut Vec<Row>, base: &Base) -> Result<Vec<Row>, String> {
+    let source = base.read("benches/src/timed/rows.rs")?;
+    Ok(rows.extract_if(.., |row| !source.contains(&format!("{:?}", row.operation))).collect())
 }
 
 #[cfg(test)]

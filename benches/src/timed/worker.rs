@@ -22,7 +22,9 @@ use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Wri
 use engine::{slots, tasks};
 use jiff::Timestamp;
 
-type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+use super::program::Program;
+
+pub(super) type Outcome<T = ()> = Result<T, Box<dyn Error>>;
 
 /// Longer than any run, so no lease needs a renewal.
 const TTL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -118,6 +120,7 @@ struct Fleet {
     budgets: Option<(Budgets<Nats>, Windows)>,
     /// Connections that have never listed.
     readers: Vec<Leases<Nats>>,
+    program: Option<Program>,
 }
 
 impl Site {
@@ -172,7 +175,18 @@ impl Fleet {
         let record = Resource::parse("other:record")?;
         let held = Vec::new();
         let readers = Vec::new();
-        let mut fleet = Fleet { site, leases, held, claimed: 0, bucket, record, revision: 0, budgets: None, readers };
+        let mut fleet = Fleet {
+            site,
+            leases,
+            held,
+            claimed: 0,
+            bucket,
+            record,
+            revision: 0,
+            budgets: None,
+            readers,
+            program: None,
+        };
         while fleet.held.len() < seats {
             let more = fleet.claim_fresh(CLAIMS_AT_ONCE.min(seats - fleet.held.len())).await?;
             fleet.held.extend(more);
@@ -204,6 +218,16 @@ impl Fleet {
                 self.budgets = Some((Budgets::open(store, &settings).await?, windows));
             }
             "get" => self.put().await?,
+            _ if Program::has(operation) => {
+                let program = match &mut self.program {
+                    Some(program) => program,
+                    none => {
+                        let prefix = format!("{}program", self.site.config.prefix);
+                        none.insert(Box::pin(Program::connect(self.site.access.clone(), &prefix)).await?)
+                    }
+                };
+                Box::pin(program.prepare(operation)).await?;
+            }
             _ => {}
         }
         Ok(())
@@ -233,6 +257,7 @@ impl Fleet {
             }
             "put" => self.put().await,
             "get" => same(self.bucket.get(self.record.key()).await?.map(|found| found.revision), Some(self.revision)),
+            _ if Program::has(operation) => Box::pin(self.program.as_mut().ok_or("not prepared")?.run(operation)).await,
             _ => Err(format!("unknown operation {operation:?}").into()),
         }
     }
@@ -291,7 +316,7 @@ fn words<const N: usize>(line: &str) -> Outcome<[&str; N]> {
     line.split(' ').collect::<Vec<_>>().try_into().map_err(|_| format!("expected a line of {N} words").into())
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(found: T, expected: T) -> Outcome {
+pub(super) fn same<T: PartialEq + std::fmt::Debug>(found: T, expected: T) -> Outcome {
     if found == expected { Ok(()) } else { Err(format!("found {found:?}, expected {expected:?}").into()) }
 }
 

@@ -402,11 +402,11 @@ async fn claim_that_is_confirmed_after_its_ttl_grants_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn claims_share_one_check_in_half_a_second() {
+async fn claims_share_one_check_in_700_ms() {
     let fleet = Fleet::start().await;
     let (counting, process) = fleet.counted_process().await;
     let mut checks = Vec::new();
-    for burst in 0..6 {
+    for burst in 0..8 {
         fleet.env.sleep(CHECK_LIFETIME / 5).await;
         let names = Vec::from_iter((0..25).map(|number| format!("lock:{burst}-{number}")));
         join_all(names.iter().map(|name| claim(&process, name, "n1:1"))).await;
@@ -415,7 +415,7 @@ async fn claims_share_one_check_in_half_a_second() {
         assert_eq!(calls, Calls { put: 25, read: calls.read, standing: calls.read, ..Calls::default() });
         checks.push(calls.read);
     }
-    assert_eq!(checks, [0, 0, 1, 0, 0, 1]);
+    assert_eq!(checks, [0, 0, 0, 1, 0, 0, 0, 1]);
 }
 
 /// The bucket loses a release, and a peer's claim gets its revision.

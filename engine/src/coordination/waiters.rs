@@ -11,7 +11,6 @@
 //! Tests: `engine/tests/engine/waiters.rs`, `engine/node/src/http/services/leases/tests`.
 
 mod kept_places;
-mod last_release;
 mod line;
 mod outage;
 mod queue;

@@ -41,6 +41,7 @@ pub(super) struct Line {
     pub(super) own_holders: usize,
     /// The step of a release that no waiter of this node has acted on, with its fencing token.
     release: Option<(Cue, u64)>,
+    release_under_way: Option<ReleaseUnderWay>,
     /// The last write of a client's tenure through this node. Its release offers that without a read.
     last_grant: Option<Grant>,
     /// The fencing token of the last tenure that was offered or released.
@@ -54,6 +55,19 @@ struct RollCall {
     /// When the nodes that have not answered lose their places.
     ends: Instant,
     unanswered: BTreeSet<Place>,
+}
+
+/// A release that its holder is writing.
+struct ReleaseUnderWay {
+    token: u64,
+    /// No claim waits longer for it, because it may have failed.
+    due: Instant,
+}
+
+/// Until when the node waits for the end of what a notice begins.
+pub(super) struct NoticeDeadlines {
+    pub(super) roll_call: Instant,
+    pub(super) release: Instant,
 }
 
 /// Why the first waiter acts.
@@ -164,6 +178,21 @@ impl Line {
         self.release.take().filter(|(_, token)| *token >= self.granted).map(|(cue, _)| cue)
     }
 
+    /// Until when to wait for a release of a token above `known`. `None` if none is under way.
+    pub(super) fn release_due(&self, known: u64, now: Instant) -> Option<Instant> {
+        let release = self.release_under_way.as_ref()?;
+        (release.token > known && now < release.due).then_some(release.due)
+    }
+
+    /// The version of a release of a token above `known`, unless a waiter of this node needs it as its cue.
+    pub(super) fn take_release(&mut self, known: u64) -> Option<KnownVersion> {
+        let Some((Cue::Released(Some(version)), token)) = self.release else { return None };
+        if !self.own.is_empty() || token <= known {
+            return None;
+        }
+        self.take_cue().map(|_| version)
+    }
+
     /// Begins an offer of the tenure with this token, if a request waits and the tenure is not known to be over.
     pub(super) fn offer(&mut self, token: u64) -> Option<oneshot::Receiver<Handover>> {
         if !self.has_waiters() || token == self.ended || token < self.granted {
@@ -177,6 +206,7 @@ impl Line {
 
     fn end(&mut self, token: u64, handover: Handover) {
         self.ended = token;
+        self.release_under_way.take_if(|release| release.token <= token);
         self.last_grant.take_if(|grant| grant.epoch == token);
         if let Some((_, answer)) = self.offer.take_if(|(offered, _)| *offered == token) {
             let _too_late = answer.send(handover);
@@ -184,9 +214,7 @@ impl Line {
     }
 
     /// Returns whether to answer with this node's place. One node answers, however many wait.
-    ///
-    /// A roll call that begins now lasts until `roll_call_ends`.
-    pub(super) fn hear(&mut self, notice: Notice, roll_call_ends: Instant) -> bool {
+    pub(super) fn hear(&mut self, notice: Notice, deadlines: NoticeDeadlines) -> bool {
         match notice {
             Notice::Waiting { node, since, granted } if node != self.node => {
                 let is_first = |line: &Line| line.others.first().is_some_and(|(_, first)| *first == node);
@@ -205,11 +233,12 @@ impl Line {
             }
             // The sender also begins only here. A node that is cut off does not hear itself, and so keeps the line.
             Notice::RollCall if self.roll_call.is_none() => {
-                self.roll_call = Some(RollCall { ends: roll_call_ends, unanswered: self.others.clone() });
+                self.roll_call = Some(RollCall { ends: deadlines.roll_call, unanswered: self.others.clone() });
                 self.owes_answer = !self.own.is_empty() && !self.is_stalled;
             }
             // The releasing client may ask again at once, so its node must know that others wait.
             Notice::Releasing(token) => {
+                self.release_under_way = Some(ReleaseUnderWay { token, due: deadlines.release });
                 self.last_grant.take_if(|grant| grant.epoch == token);
                 return self.has_first_waiter();
             }

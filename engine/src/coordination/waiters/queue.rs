@@ -16,8 +16,7 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
-use super::last_release::LastRelease;
-use super::line::{Cue, Line};
+use super::line::{Cue, Line, NoticeDeadlines};
 use super::{WaitError, WaitLimits};
 use crate::backoff::Backoff;
 use crate::broadcast::{Broadcast, Listener};
@@ -92,7 +91,8 @@ impl Peers {
 
 struct Queue {
     line: Mutex<Line>,
-    last_release: LastRelease,
+    /// Wakes the claims outside the line after each notice.
+    heard: Notify,
     /// Makes the queue's task send this node's place.
     announce: Notify,
 }
@@ -182,10 +182,20 @@ impl Queues {
         })
     }
 
-    /// See [`LastRelease::take`]. `None` unless this process listens for the lease.
+    /// The version of the last release that this process has heard of, if its token is above `known`. It waits for one
+    /// that is under way.
+    ///
+    /// With it, a claim outside the line needs one write. Otherwise it conflicts, reads the record, and writes again.
     pub(super) async fn take_release(&self, name: &str, known: u64) -> Option<KnownVersion> {
+        let env = &self.peers.env;
         let queue = self.by_name.lock().get(name)?.0.clone();
-        queue.last_release.take(&self.peers.env, known).await
+        loop {
+            let heard = queue.heard.notified();
+            let due = queue.line.lock().release_due(known, env.now());
+            let Some(due) = due else { break };
+            let _either = env.within(due, heard).await;
+        }
+        queue.line.lock().take_release(known)
     }
 
     /// Notes the end of a client's tenure.
@@ -260,7 +270,7 @@ impl Queues {
 
     fn open(&self, name: &str) -> (Arc<Queue>, Task<()>) {
         let line = Mutex::new(Line::new(self.peers.owner.clone()));
-        let queue = Arc::new(Queue { line, last_release: LastRelease::default(), announce: Notify::new() });
+        let queue = Arc::new(Queue { line, heard: Notify::new(), announce: Notify::new() });
         let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
         (queue, self.peers.env.spawn(run))
     }
@@ -302,12 +312,15 @@ impl Queue {
                     peers.send(&subject, &notice).await;
                 }
                 Some(message) = listener.next() => {
-                    let roll_call_ends = env.now() + peers.allow(ROLL_CALL_TIMEOUT, 2);
                     let Ok(notice) = serde_json::from_slice(&message.payload) else { continue };
-                    self.last_release.hear(&notice, env.now() + peers.allow(RELEASE_TIMEOUT, 2));
-                    if self.line.lock().hear(notice, roll_call_ends) {
+                    let deadlines = NoticeDeadlines {
+                        roll_call: env.now() + peers.allow(ROLL_CALL_TIMEOUT, 2),
+                        release: env.now() + peers.allow(RELEASE_TIMEOUT, 2),
+                    };
+                    if self.line.lock().hear(notice, deadlines) {
                         self.announce.notify_one();
                     }
+                    self.heard.notify_waiters();
                 }
                 () = env.sleep_until(check) => {}
             }

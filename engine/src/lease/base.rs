@@ -36,7 +36,7 @@ use crate::store::{Bucket, Expect, Put, Write};
 /// How long a check lasts. A bucket that loses writes is away for longer, and a restore waits this long.
 pub const CHECK_LIFETIME: Duration = Duration::from_secs(1);
 
-/// A claim starts the next check when the last one is this old. A check costs the brokers as much as 15 claims in a burst.
+/// A claim starts the next check when the last one is this old. The rest of its lifetime is for the reply.
 const CHECK_INTERVAL: Duration = Duration::from_millis(700);
 
 const OP: &str = "open base";

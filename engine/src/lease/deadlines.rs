@@ -151,22 +151,14 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// Reads the clock of the leader of a class's bucket, in one request.
     pub(super) async fn clock_of(&self, class: &str) -> Result<Timestamp, Unknown> {
-        if let Some(clock) = self.clock_by_head(class).await? {
-            return Ok(clock);
-        }
         let bucket = self.bucket_of(class);
         let asked = self.env.now();
+        if let Some(head) = bucket.head(bucket.deadline()).await? {
+            return Ok(self.note_reading(class, head.origin, head.stream, asked));
+        }
         let stream = bucket.standing(bucket.deadline()).await?;
         let origin = Origin::new(Timestamp::UNIX_EPOCH, None, self.resets());
         Ok(self.note_reading(class, origin, stream, asked))
-    }
-
-    /// The same from the bucket's head. `None`, without a request, if it has none.
-    pub(super) async fn clock_by_head(&self, class: &str) -> Result<Option<Timestamp>, Unknown> {
-        let bucket = self.bucket_of(class);
-        let asked = self.env.now();
-        let head = bucket.head(bucket.deadline()).await?;
-        Ok(head.map(|head| self.note_reading(class, head.origin, head.stream, asked)))
     }
 
     /// How often the connection was lost, or the store went back to an older copy.

@@ -142,18 +142,24 @@ impl<B: Bucket> LeasesInner<B> {
     /// correct the refusal, so the claim reads such a record again.
     async fn read_expected(&self, resources: &[&Resource]) -> Result<(), Error> {
         let first = resources[0];
+        let bucket = self.bucket(first);
+        if !bucket.reads_by_sequence() {
+            return Ok(());
+        }
         let base = self.base(first).current().await?;
-        // Without a head, the bucket may not allow the direct gets that a batched read needs.
-        let Some(clock) = self.clock_by_head(first.class()).await? else { return Ok(()) };
-        let mut versions = copy_of(self.bucket(first), resources).await?;
+        // The claims need the check, so it runs beside this read.
+        self.base(first).refresh_check();
+        let mut versions = copy_of(bucket, resources).await?;
+        let mut clock = None;
         if !versions.is_empty() {
             self.expectations.note_unexpected_record();
+            clock = Some(self.clock_of(first.class()).await?);
         }
         // Together, so that the seats of one presence share its check.
         let judged = resources.iter().map(|resource| {
             let version = versions.remove(resource.key());
             async move {
-                let Some(found) = self.evaluate_record(resource, version, Some(clock)).await? else {
+                let Some(found) = self.evaluate_record(resource, version, clock).await? else {
                     self.take_expected(resource);
                     return Ok(());
                 };

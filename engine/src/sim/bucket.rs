@@ -337,6 +337,10 @@ impl Bucket for SimBucket {
         self.info("", by, describe).await
     }
 
+    fn reads_by_sequence(&self) -> bool {
+        true
+    }
+
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
         let resets = self.link.losses() + self.link.rollbacks.lock().count;
         let head = move |it: &Replica, clock| it.state.head(clock, Origin::new(it.created, it.leads_since, resets));

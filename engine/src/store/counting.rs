@@ -238,6 +238,10 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.term(by).await
     }
 
+    fn reads_by_sequence(&self) -> bool {
+        self.below.reads_by_sequence()
+    }
+
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
         self.below.head(by).await

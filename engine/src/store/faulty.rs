@@ -529,6 +529,10 @@ impl<B: Bucket> Bucket for Faulty<B> {
         self.ask(self.fault(Verb::StreamState, "").await, "term", "", self.below.term(by)).await
     }
 
+    fn reads_by_sequence(&self) -> bool {
+        self.below.reads_by_sequence()
+    }
+
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
         let fault = self.fault(Verb::StreamState, "").await;
         let head = self.ask(fault, "head", "", self.below.head(by)).await?;

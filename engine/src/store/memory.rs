@@ -289,6 +289,10 @@ impl Bucket for MemoryBucket {
         Ok(TermState { term, stream: self.standing(by).await? })
     }
 
+    fn reads_by_sequence(&self) -> bool {
+        true
+    }
+
     async fn head(&self, _by: Instant) -> Result<Option<Head>, Unknown> {
         let origin = Origin::new(Timestamp::UNIX_EPOCH, self.clock.leader.lock().since, 0);
         Ok(Some(self.with(|state, clock| state.head(clock, origin))))

@@ -346,8 +346,13 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         async { Ok(()) }
     }
 
+    /// Whether the bucket's settings allow [`Bucket::tail`], and so also [`Bucket::copy`].
+    fn reads_by_sequence(&self) -> bool {
+        false
+    }
+
     /// As [`Bucket::standing`], with the first sequence, the size and the leader, which a reader by sequence needs. `None`,
-    /// without a request, if the bucket's settings do not allow [`Bucket::tail`].
+    /// without a request, unless [`Bucket::reads_by_sequence`].
     ///
     /// # Errors
     /// As [`Bucket::index`].

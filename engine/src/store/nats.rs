@@ -693,6 +693,10 @@ impl Bucket for NatsBucket {
         Ok(TermState { term: Term { created: info.created, leader, since }, stream: stream_state(&info) })
     }
 
+    fn reads_by_sequence(&self) -> bool {
+        self.reads_by_sequence
+    }
+
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
         if !self.reads_by_sequence {
             return Ok(None);

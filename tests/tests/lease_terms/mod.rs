@@ -11,7 +11,7 @@ use coordproto::key::{Filter, Key};
 use coordproto::record::token_base::{self, BaseRecord, CEILING_STEP, TOKEN_LIMIT, TermState};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES, Slot};
 use engine::env::{Env, Instant};
-use engine::lease::{CHECK_LIFETIME, Config, Lease, LeaseRequest, Leases, Refusal, Release, Renew};
+use engine::lease::{CHECK_LIFETIME, Claim, Config, Lease, LeaseRequest, Leases, Refusal, Release, Renew};
 use engine::store::counting::{Calls, Counting};
 use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::memory::{Checkpoint, Memory, MemoryBucket};
@@ -381,6 +381,18 @@ async fn claim_whose_check_has_lapsed_keeps_its_write_and_its_deadline_under_the
     assert_eq!(claim(&slow, LOCK, "n1:1").await.confirmed(), sent);
 }
 
+/// An opening would also write a barrier.
+#[tokio::test(start_paused = true)]
+async fn claim_whose_check_lapses_during_its_write_checks_again() {
+    let fleet = Fleet::start().await;
+    let link = Faulty::new(fleet.store.clone(), fleet.env.clone(), at_writes([Fault::Delay(CHECK_LIFETIME * 2)]));
+    let counting = Counting::new(link);
+    let slow = fleet.process_on(counting.clone()).await;
+    counting.take();
+    claim(&slow, LOCK, "n1:1").await;
+    assert_eq!(counting.take(), Calls { put: 1, read: 1, standing: 1, ..Calls::default() });
+}
+
 /// The opening after the write takes longer than the lease lasts, and a peer claims it meanwhile.
 #[tokio::test(start_paused = true)]
 async fn claim_that_is_confirmed_after_its_ttl_grants_nothing() {
@@ -416,6 +428,17 @@ async fn claims_share_one_check_in_700_ms() {
         checks.push(calls.read);
     }
     assert_eq!(checks, [0, 0, 0, 1, 0, 0, 0, 1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_burst_that_finds_no_record_reads_no_clock() {
+    let fleet = Fleet::start().await;
+    let (counting, process) = fleet.counted_process().await;
+    let requests = Vec::from_iter((0..5).map(|number| terms(&process, &format!("lock:{number}"), "n1:1")));
+    for answer in process.claim_all(&requests).await {
+        assert!(matches!(answer, Ok(Claim::Held(_))), "{answer:?}");
+    }
+    assert_eq!(counting.take(), Calls { copy: 1, put: 5, ..Calls::default() });
 }
 
 /// The bucket loses a release, and a peer's claim gets its revision.

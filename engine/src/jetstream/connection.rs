@@ -1,11 +1,11 @@
 //! Connects to the broker, reconnects, and tracks the state of each stream.
 //!
-//! Uses `async_nats`. Tests: `engine/tests/engine/jetstream.rs`.
+//! Uses `async_nats`. Tests: in this file, and `engine/tests/engine/jetstream.rs`.
 
 use std::error::Error as _;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -177,26 +177,15 @@ impl Jetstream {
             .collect::<Result<Vec<_>, _>>()?;
         let desk_of_client: Arc<OnceLock<Arc<ReplyRouter>>> = Arc::default();
         let heard = desk_of_client.clone();
-        let moved = desk_of_client.clone();
-        let spread = env.clone();
         let in_use = Arc::new(());
         let handles = Arc::downgrade(&in_use);
         let is_dropped = move || handles.strong_count() == 0;
-        let stops_dialling = is_dropped.clone();
         let client_name = Arc::<str>::from(&*options.name);
         let plain = base.name(&options.name).ping_interval(PING).connection_timeout(ATTEMPT);
         let base = plain
             .clone()
             .max_reconnects(None)
-            .reconnect_delay_callback(move |_| {
-                // While the library reconnects, it does not notice that its client was dropped.
-                if stops_dialling() {
-                    return Duration::MAX;
-                }
-                // During a move, requests wait for the connection.
-                let is_move = moved.get().is_some_and(|desk| desk.moves.holds(Held::Requests));
-                spread.jitter(if is_move { MOVE_SPREAD } else { SPREAD })
-            })
+            .reconnect_delay_callback(dial_delays(env.clone(), desk_of_client.clone(), is_dropped.clone()))
             .event_callback(move |event| {
                 let desk = heard.get().cloned();
                 let client = client_name.clone();
@@ -418,6 +407,27 @@ impl Jetstream {
     }
 }
 
+/// How long the library waits before each dial. It also asks before a connection's first one, which has no reason to wait.
+fn dial_delays(
+    env: Env,
+    desk: Arc<OnceLock<Arc<ReplyRouter>>>,
+    is_dropped: impl Fn() -> bool,
+) -> impl Fn(usize) -> Duration {
+    let is_first = AtomicBool::new(true);
+    move |_attempts| {
+        if is_first.swap(false, Ordering::Relaxed) {
+            return Duration::ZERO;
+        }
+        // While the library reconnects, it does not notice that its client was dropped.
+        if is_dropped() {
+            return Duration::MAX;
+        }
+        // During a move, requests wait for the connection.
+        let is_move = desk.get().is_some_and(|desk| desk.moves.holds(Held::Requests));
+        env.jitter(if is_move { MOVE_SPREAD } else { SPREAD })
+    }
+}
+
 async fn first_connection(
     env: &Env,
     addresses: &[ServerAddr],
@@ -513,4 +523,18 @@ fn is_unreachable(reason: &str) -> bool {
     [ConnectErrorKind::Io, ConnectErrorKind::TimedOut, ConnectErrorKind::Dns]
         .iter()
         .any(|kind| kind.to_string() == reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_first_dial_of_a_connection_has_no_delay() {
+        let delay = dial_delays(Env::seeded(1), Arc::default(), || false);
+        // The library counts its attempts from 1 again after each connection.
+        let delays = [1; 10].map(delay);
+        assert_eq!(delays[0], Duration::ZERO);
+        assert!(delays[1..].iter().all(|delay| !delay.is_zero() && *delay <= SPREAD), "{delays:?}");
+    }
 }

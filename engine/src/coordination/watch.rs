@@ -112,6 +112,7 @@ impl<S: Store> Watch<S> {
                 // The call that began it was dropped long ago.
                 continue;
             }
+            let was_routine = began >= self.next.1;
             let latest = began + CONFIRM_INTERVAL;
             self.next = (latest, latest);
             let listed = leases?;
@@ -126,6 +127,10 @@ impl<S: Store> Watch<S> {
             let statuses = listed.iter().map(|view| &view.meta);
             let has_new_status = interest == Interest::Statuses && !statuses.clone().eq(&self.statuses);
             if !has_new_status && self.seen.as_ref() == Some(&holders) {
+                if was_routine && due == Some(latest) {
+                    // The long pause limits what a busy class costs. At rest it would only delay the next change.
+                    self.next = (began + LIST_PAUSE, latest);
+                }
                 continue;
             }
             if !is_by_quorum {

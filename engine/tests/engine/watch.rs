@@ -8,7 +8,7 @@ use engine::coordination::Options;
 use engine::env::Env;
 use engine::store::faulty::{Call, Fault, Faulty, Verb};
 use engine::store::memory::Memory;
-use engine::{Acquire, Coordination, Error};
+use engine::{Acquire, Coordination, Error, Request};
 use futures_util::future::{join, join_all};
 
 use crate::elections::{SECOND, TTL, hold};
@@ -52,6 +52,30 @@ async fn watch_returns_each_change_at_once_and_within_a_second_if_its_consumer_f
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn watch_of_a_large_class_returns_a_lone_change_at_once_and_pauses_before_the_next() {
+    let processes = Processes::new();
+    let env = &processes.env;
+    let fleet = processes.open_over("one", &processes.link()).await;
+    let _held = fleet.acquire_all((0..3_000).map(|number| Request::new(format!("lock:{number}")))).await;
+    let mut watch = fleet.watch("lock").unwrap();
+    assert_eq!(watch.changed().await.unwrap().len(), 3_000);
+    let mut leases = Vec::new();
+    let mut delays = Vec::new();
+    // The routine listings count from the first change. The second comes soon after one of them, and the third soon after it.
+    for (name, after) in [("lock:first", SECOND * 2), ("lock:lone", SECOND * 21 / 10), ("lock:next", SECOND / 10)] {
+        let change = async {
+            env.sleep(after).await;
+            leases.push(fleet.acquire(name, TTL).await.unwrap());
+            env.now()
+        };
+        let (listed, changed) = join(watch.changed(), change).await;
+        assert_eq!(listed.unwrap().len(), 3_000 + leases.len());
+        delays.push(env.now().since(changed));
+    }
+    assert!(delays[1].is_zero() && delays[2] >= SECOND / 5, "{delays:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -59,7 +59,7 @@ use crate::bursts::Bursts;
 use crate::clocks::{Clocks, DRIFT};
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
-use crate::lease::{Claim, Family, Lease as Handle, Leases, Refusal};
+use crate::lease::{Claim, ClaimMode, Family, Lease as Handle, Leases, Refusal};
 use crate::metrics::answers::Answer;
 use crate::slots::Settings;
 use crate::slots::buckets::Buckets;
@@ -241,8 +241,8 @@ impl<S: Store> Coordination<S> {
             Err(refusal) => return Ok(Acquire::Refused(refusal)),
         };
         let claim = match presence {
-            Some(presence) => self.0.leases.claim_under(presence, terms).await,
-            None => self.0.leases.claim(terms).await,
+            Some(presence) => self.0.leases.claim_under_as(presence, terms, ClaimMode::Reserved).await,
+            None => self.0.leases.claim_as(terms, ClaimMode::Reserved).await,
         };
         Ok(match claim? {
             Claim::Held(handle) => Acquire::Held(self.keep(handle, terms.ttl, reserved)),

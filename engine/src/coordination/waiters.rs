@@ -127,7 +127,7 @@ impl<S: Store> Coordination<S> {
             let wait = WaitingRequest {
                 coordination: self,
                 terms,
-                mode: ClaimMode::Own,
+                mode: ClaimMode::Reserved,
                 // All tasks share one owner name. The task's id keeps one task from getting the place that another has
                 // left.
                 caller: format!("{:?}", tokio::task::try_id()).into(),
@@ -171,14 +171,14 @@ impl<S: Store> WaitingRequest<'_, S> {
         // own lease.
         let lines_up = self.env().now() < self.until
             && self.queues().has_waiters(name)
-            && (self.mode == ClaimMode::Own || !self.leases().delegated().names_owner(self.terms).await?);
+            && (self.mode == ClaimMode::Reserved || !self.leases().delegated().names_owner(self.terms).await?);
         let waiter = if lines_up && let Ok(waiter) = join() {
             waiter
         } else {
             match self.claim(None).await {
                 Ok(first) if first.token().is_some() || self.env().now() >= self.until => return Ok(first),
                 Ok(_) => join()?,
-                Err(error) if self.mode == ClaimMode::Own => {
+                Err(error) if self.mode == ClaimMode::Reserved => {
                     let waiter = join()?;
                     Box::pin(self.outlast(error, &waiter, &mut outage)).await?;
                     waiter
@@ -221,7 +221,7 @@ impl<S: Store> WaitingRequest<'_, S> {
             }
             let answer = match answer {
                 Ok(answer) => answer,
-                Err(error) if self.mode == ClaimMode::Own => {
+                Err(error) if self.mode == ClaimMode::Reserved => {
                     self.outlast(error, &waiter, &mut outage).await?;
                     continue;
                 }
@@ -250,7 +250,7 @@ impl<S: Store> WaitingRequest<'_, S> {
     async fn claim_if_owner(&self) -> Result<Option<ClaimAnswer<S>>, Error> {
         let names_owner = self.leases().delegated().names_owner(self.terms).await?;
         // For a task, that owner is another task of its process.
-        if !names_owner || self.mode == ClaimMode::Own {
+        if !names_owner || self.mode == ClaimMode::Reserved {
             return Ok(None);
         }
         self.claim(None).await.map(Some)
@@ -260,7 +260,7 @@ impl<S: Store> WaitingRequest<'_, S> {
     /// `None`.
     async fn claim(&self, first: Option<FirstInLine<'_, '_>>) -> Result<ClaimAnswer<S>, Error> {
         let mut reserved = None;
-        if self.mode == ClaimMode::Own {
+        if self.mode == ClaimMode::Reserved {
             match self.coordination.reserve_name(self.terms.resource.name()) {
                 Ok(name) => reserved = Some(name),
                 Err(refusal) => {

@@ -5,7 +5,7 @@
 use std::error::Error as _;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -180,17 +180,14 @@ impl Jetstream {
         let in_use = Arc::new(());
         let handles = Arc::downgrade(&in_use);
         let is_dropped = move || handles.strong_count() == 0;
+        let delays = dial_delays(env.clone(), addresses.len(), desk_of_client.clone(), is_dropped.clone());
         let client_name = Arc::<str>::from(&*options.name);
         let plain = base.name(&options.name).ping_interval(PING).connection_timeout(ATTEMPT);
-        let base = plain
-            .clone()
-            .max_reconnects(None)
-            .reconnect_delay_callback(dial_delays(env.clone(), desk_of_client.clone(), is_dropped.clone()))
-            .event_callback(move |event| {
-                let desk = heard.get().cloned();
-                let client = client_name.clone();
-                async move { hear(desk.as_deref(), &client, &event) }
-            });
+        let base = plain.clone().max_reconnects(None).reconnect_delay_callback(delays).event_callback(move |event| {
+            let desk = heard.get().cloned();
+            let client = client_name.clone();
+            async move { hear(desk.as_deref(), &client, &event) }
+        });
         let (base, refusals) = match roaming {
             Some(roaming) => (roaming.in_turn(base, &env, is_dropped), addresses.len()),
             None => (base, 1),
@@ -407,15 +404,17 @@ impl Jetstream {
     }
 }
 
-/// How long the library waits before each dial. It also asks before a connection's first one, which has no reason to wait.
+/// How long the library waits before each dial. It also asks for a new connection, which tries each address at once.
 fn dial_delays(
     env: Env,
+    addresses: usize,
     desk: Arc<OnceLock<Arc<ReplyRouter>>>,
     is_dropped: impl Fn() -> bool,
 ) -> impl Fn(usize) -> Duration {
-    let is_first = AtomicBool::new(true);
+    let first_dials = AtomicUsize::new(0);
     move |_attempts| {
-        if is_first.swap(false, Ordering::Relaxed) {
+        let is_new = desk.get().is_none();
+        if is_new && first_dials.fetch_add(1, Ordering::Relaxed) < addresses {
             return Duration::ZERO;
         }
         // While the library reconnects, it does not notice that its client was dropped.
@@ -440,6 +439,7 @@ async fn first_connection(
     let within = options.connect_within;
     let by = env.now() + within;
     let mut reason = "not tried".to_owned();
+    let mut failures = 0;
     while env.now() < by {
         match env.within(by, Box::pin(base.clone().connect(addresses))).await {
             Ok(Ok(client)) => return Ok(client),
@@ -454,7 +454,10 @@ async fn first_connection(
             Err(_) => break,
         }
         // A refused connection fails within microseconds. Wait, so that the loop does not spin.
-        env.sleep(env.jitter(RETRY)).await;
+        failures += 1;
+        if failures >= addresses.len() {
+            env.sleep(env.jitter(RETRY)).await;
+        }
     }
     Err(ConnectError::Unreachable { urls, within, reason })
 }
@@ -530,11 +533,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_first_dial_of_a_connection_has_no_delay() {
-        let delay = dial_delays(Env::seeded(1), Arc::default(), || false);
-        // The library counts its attempts from 1 again after each connection.
-        let delays = [1; 10].map(delay);
-        assert_eq!(delays[0], Duration::ZERO);
-        assert!(delays[1..].iter().all(|delay| !delay.is_zero() && *delay <= SPREAD), "{delays:?}");
+    async fn only_the_first_dial_of_each_address_has_no_delay() {
+        let env = Env::seeded(1);
+        let is_spread = |delay: &Duration| !delay.is_zero() && *delay <= SPREAD;
+        // The library counts its attempts from 1 again after each connection, so that number says nothing.
+        let delays = [1; 10].map(dial_delays(env.clone(), 3, Arc::default(), || false));
+        assert_eq!(delays[..3], [Duration::ZERO; 3]);
+        assert!(delays[3..].iter().all(is_spread), "{delays:?}");
+
+        let connected = OnceLock::from(Arc::new(ReplyRouter::new(env.clone(), "_INBOX.a.", REQUESTS)));
+        let delays = [1; 10].map(dial_delays(env, 3, Arc::new(connected), || false));
+        assert!(delays.iter().all(is_spread), "{delays:?}");
     }
 }

@@ -19,7 +19,7 @@ use coordproto::record::lease::{LeaseRecord, Under};
 use coordproto::slot::broken_rule;
 
 use super::held::LastWrite;
-use super::{Claim, Lease, LeaseRequest, LeaseState, Leases, LeasesInner};
+use super::{Claim, ClaimMode, Lease, LeaseRequest, LeaseState, Leases, LeasesInner};
 use crate::store::{Bucket, Store};
 
 /// The link from a seat to the presence under which it was claimed.
@@ -118,6 +118,15 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// As [`Leases::claim`], a resource that is no seat, or a lease that is no presence of the same owner.
     pub async fn claim_under(&self, presence: &Lease, terms: &LeaseRequest) -> Result<Claim, Error> {
+        self.claim_under_as(presence, terms, ClaimMode::Own).await
+    }
+
+    pub(crate) async fn claim_under_as(
+        &self,
+        presence: &Lease,
+        terms: &LeaseRequest,
+        mode: ClaimMode,
+    ) -> Result<Claim, Error> {
         if terms.resource.class() != "seat" {
             return Err(BadArgument::new("resource", terms.resource.name(), "only a seat can be bound").into());
         }
@@ -125,7 +134,7 @@ impl<S: Store> Leases<S> {
             let rule = "a lease of the class node, with the seat's owner";
             return Err(BadArgument::new("presence", presence.resource().name(), rule).into());
         }
-        let claim = self.claim(terms).await?;
+        let claim = self.claim_as(terms, mode).await?;
         if let Claim::Held(seat) = &claim {
             let binding =
                 || PresenceBinding { presence: presence.clone(), terms: OnceLock::new(), is_counted: false.into() };

@@ -75,6 +75,8 @@ pub enum Refusal {
 pub(crate) enum ClaimMode {
     /// For this process, which remembers the tenure and renews it.
     Own,
+    /// The same, by a task that has reserved the name. No other claim of its owner is under way.
+    Reserved,
     /// For a holder outside this process. Any process may renew the tenure, so only the record tells when it ends.
     Delegated,
 }
@@ -331,7 +333,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     fn grant(&self, epoch: u64, write: LastWrite) -> RoundOutcome {
         let LeaseRequest { resource, owner, .. } = self.terms;
         let lease = match self.mode {
-            ClaimMode::Own => self.inner.tenures.hold(resource, owner, epoch, write),
+            ClaimMode::Own | ClaimMode::Reserved => self.inner.tenures.hold(resource, owner, epoch, write),
             ClaimMode::Delegated => Lease::new(resource, owner, epoch, write),
         };
         RoundOutcome::Done(Claim::Held(lease))

@@ -513,3 +513,40 @@ async fn waiters_of_blocked_programs_lose_their_places_although_their_connection
     first.release().await.unwrap();
     assert!(env.within(env.now() + SECOND * 2, running).await.unwrap().unwrap().is_held());
 }
+
+/// The second claim finds the record of the first before its rollback. Both writes are stored, and neither has a reply.
+#[tokio::test(start_paused = true)]
+async fn two_failed_claims_in_a_row_leave_the_lease_free() {
+    for second_waits in [false, true] {
+        let processes = Processes::new();
+        let env = &processes.env;
+        let link = processes.link();
+        let unlucky = processes.open_over("unlucky", &link).await;
+        let peer = processes.open("peer").await;
+        // The write between the two expects no record, and conflicts.
+        let mut of_claims = [Fault::DropReply, Fault::None, Fault::DropReply].into_iter();
+        link.choose(move |call| match call.value.filter(|_| call.about == "lock.report") {
+            Some(record) if String::from_utf8_lossy(record).contains("unlucky") => {
+                of_claims.next().unwrap_or(Fault::DropRequest)
+            }
+            Some(_release) => Fault::DropRequest,
+            None => Fault::None,
+        });
+        let ttl = SECOND * 600;
+        assert!(unlucky.acquire(LOCK, ttl).await.is_err());
+        let first = peer.holder(LOCK).await.unwrap().expect("the first write is stored");
+        let second = async {
+            if second_waits {
+                let _lease = unlucky.wait_for(LOCK, ttl).await;
+            } else {
+                assert!(unlucky.acquire(LOCK, ttl).await.is_err());
+            }
+        };
+        let _either = env.within(env.now() + Duration::from_millis(1), Box::pin(second)).await;
+        assert!(peer.holder(LOCK).await.unwrap().expect("the second write is stored").revision > first.revision);
+
+        link.choose(|_| Fault::None);
+        env.sleep(SECOND * 30).await;
+        assert!(matches!(peer.acquire(LOCK, ttl).await, Ok(Acquire::Held(_))), "{second_waits}");
+    }
+}

@@ -86,6 +86,10 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
             // Extending a bound seat would shorten its TTL. If the reply were lost, the holder would still trust the long one.
             return Ok(self.refuse(&self.terms.owner, Some(epoch)));
         }
+        if self.mode == ClaimMode::Reserved && standing == TenureStanding::Unknown {
+            // That claim has failed or was dropped. Its rollback spares this claim's write, which so needs its own.
+            return Ok(replaces);
+        }
         // The holder of that other claim may work, so this claim must not release the lease if it fails.
         self.rollback.set_forbidden(true);
         // That claim may have ended before it could confirm its token.
@@ -102,9 +106,7 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         let env = &self.inner.env;
         let terms = self.terms;
         let meta = match self.mode {
-            // `Coordination` never claims a lease that one of its tasks holds. So a cancelled claim left this record, and
-            // its `meta` is not the caller's.
-            ClaimMode::Own => terms.meta.clone(),
+            ClaimMode::Own | ClaimMode::Reserved => terms.meta.clone(),
             ClaimMode::Delegated => {
                 terms.meta.clone().filter(|meta| !TenureValue::is(meta)).or_else(|| record.meta.clone())
             }

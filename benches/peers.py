@@ -107,8 +107,12 @@ def read(directory: Path, run: str) -> Any:
     path = directory / run / "report.json"
     if not path.exists():
         raise Unusable(f"{path} is missing: run `measure` first")
-    report = json.loads(path.read_text())
-    if report["verdict"] != "ok" or report["interrupted"]:
+    try:
+        report = json.loads(path.read_text())
+        is_sound = report["verdict"] == "ok" and not report["interrupted"]
+    except (ValueError, KeyError) as error:
+        raise Unusable(f"{path} is no whole report: delete it, and run `measure` again") from error
+    if not is_sound:
         raise Unusable(f"{path} is of a run that failed or was interrupted: delete it, and run `measure` again")
     return report
 
@@ -124,7 +128,7 @@ class Comparison:
         self.row = row
         self.report = read(directory, row.run)
         if not self.rounds(row.own):
-            raise Unusable(f"the run {row.run} lacks {row.operation}/{row.own}: delete it, and run `measure` again")
+            raise Unusable(f"{directory / row.run} lacks {row.operation}/{row.own}: delete it, and measure again")
 
     def rounds(self, design: str) -> list[float]:
         """The figure of each round. It is empty for a design that the run lacks."""

@@ -96,3 +96,11 @@ def test_a_disturbed_run_is_refused(tmp_path, command, changes):
     printed = peers(command, tmp_path)
     assert (printed.returncode, printed.stdout) == (1, "")
     assert printed.stderr.startswith("peers.py: ")
+
+
+@pytest.mark.parametrize("text", ["", '{"verdict": "o', "{}"])
+def test_a_damaged_report_is_named(tmp_path, text):
+    write_reports(tmp_path, 200)
+    damaged = tmp_path / "locks" / "report.json"
+    damaged.write_text(text)
+    assert peers("summary", tmp_path).stderr.startswith(f"peers.py: {damaged} is no whole report")

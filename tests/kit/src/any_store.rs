@@ -174,6 +174,7 @@ forward_bucket! {
         fn env() -> &Env;
         fn deadline() -> Instant;
         fn may_be_lost(revision: u64) -> bool;
+        fn reads_by_sequence() -> bool;
         fn notes() -> &Notes;
     }
     requests {

@@ -174,6 +174,10 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         Ok(self.hooks.term(self.name(), self.below.term(by).await?))
     }
 
+    fn reads_by_sequence(&self) -> bool {
+        !H::LIES && self.below.reads_by_sequence()
+    }
+
     async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
         let _call = self.hooks.call();
         if H::LIES { Ok(None) } else { self.below.head(by).await }

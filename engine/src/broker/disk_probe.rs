@@ -81,7 +81,8 @@ impl DiskProbe {
         let client = match self.client.take().filter(|client| client.connection_state() == State::Connected) {
             Some(client) => Ok(client),
             None => {
-                env.within(env.now() + limit, Box::pin(self.access.connect_once())).await.unwrap_or(Err(Cause::Timeout))
+                let connected = env.within(env.now() + limit, Box::pin(self.access.connect_once())).await;
+                connected.map_or(Err(Cause::Timeout), |client| client.map_err(|_| Cause::Disconnected))
             }
         };
         // A hung write can block new connections too.

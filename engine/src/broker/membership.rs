@@ -244,8 +244,7 @@ impl Membership {
         let garbage = |error: serde_json::Error| Cause::Garbage(error.to_string().into());
         let exchange = Box::pin(async {
             let payload = Some(serde_json::to_vec(request).map_err(garbage)?).filter(|json| json != b"null");
-            let options = access.connect_options().await.map_err(|_| Cause::Disconnected)?;
-            let client = options.connect(access.urls()).await.map_err(|_| Cause::Disconnected)?;
+            let client = access.connect_once().await.map_err(|_| Cause::Disconnected)?;
             let subject_is_reload = subject.ends_with(".RELOAD");
             let subject = subject.replace("{own}", &client.server_info().server_id);
             let reply = client.request(subject, payload.unwrap_or_default().into()).await;

@@ -220,10 +220,13 @@ async fn bounded(
 async fn view(system: &Access, kept: &mut Option<Client>) -> Option<View> {
     let client = match kept {
         Some(client) => client,
-        None => kept.insert(connect(system).await.ok()?),
+        None => kept.insert(system.connect_once().await.ok()?),
     };
     let subject = format!("$SYS.REQ.SERVER.{}.JSZ", client.server_info().server_id);
-    let answer = client.request(subject, Default::default()).await.ok()?;
+    let Ok(answer) = client.request(subject, Default::default()).await else {
+        *kept = None;
+        return None;
+    };
     serde_json::from_slice::<Jsz>(&answer.payload).ok()?.data
 }
 
@@ -255,7 +258,7 @@ async fn connect_each(
     env: &Env,
 ) -> Result<Vec<Client>, String> {
     let connected = join_all(members.iter().map(async |member| {
-        let connected = env.within(env.now() + ASK_WITHIN, connect(access(member))).await;
+        let connected = env.within(env.now() + ASK_WITHIN, access(member).connect_once()).await;
         connected.map_err(|error| error.to_string()).flatten().map_err(|error| format!("{}: {error}", member.name()))
     }));
     connected.await.into_iter().collect()
@@ -289,12 +292,6 @@ async fn mesh(members: &[Member], clients: &[Client], env: &Env) -> Result<(), S
             Some(_) => {}
         }
     }
-}
-
-/// Connects to this member only. Otherwise the client could switch to another one.
-async fn connect(access: &Access) -> Result<Client, String> {
-    let options = access.connect_options().await.map_err(|error| error.to_string())?;
-    options.ignore_discovered_servers().connect(access.urls()).await.map_err(|error| error.to_string())
 }
 
 /// Sends a JetStream request with a time limit. Returns the reason of a failure.

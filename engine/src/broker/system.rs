@@ -104,10 +104,11 @@ pub(super) async fn ask_server<T: DeserializeOwned>(
 }
 
 impl Access {
-    /// A dropped client would go on reconnecting, also to a later server with other passwords.
-    pub(super) async fn connect_once(&self) -> Result<Client, Cause> {
-        let options = self.connect_options().await.map_err(|_| Cause::Disconnected)?.max_reconnects(1);
-        options.ignore_discovered_servers().connect(self.urls()).await.map_err(|_| Cause::Disconnected)
+    /// Connects to this member only, and gives up soon after the connection's end. A dropped client would go on
+    /// reconnecting, also to a later server with other passwords.
+    pub(super) async fn connect_once(&self) -> Result<Client, String> {
+        let options = self.connect_options().await.map_err(|error| error.to_string())?.max_reconnects(1);
+        options.ignore_discovered_servers().connect(self.urls()).await.map_err(|error| error.to_string())
     }
 }
 
@@ -243,7 +244,7 @@ impl System {
             let known = kept.lock().clone().filter(|client| client.connection_state() == State::Connected);
             let client = match known {
                 Some(client) => client,
-                None => access.connect_once().await?,
+                None => access.connect_once().await.map_err(|_| Cause::Disconnected)?,
             };
             if is_closed.load(Ordering::SeqCst) {
                 return Err(Cause::Disconnected);

@@ -10,6 +10,7 @@ use std::time::Duration;
 use async_nats::Client;
 use engine::broker::{BrokerError, ClusterSettings, NodeBroker, NodeSettings, RouteTls, Secret, ServerState};
 use engine::env::{Env, Instant};
+use engine::tasks;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use kit::Wait;
@@ -334,6 +335,32 @@ async fn routes_with_certificates_form_a_cluster_and_require_them() {
     assert!(error.to_string().contains("route key") && error.to_string().contains("other.key"), "{error}");
 }
 
+/// The node's next server gets the same port and other passwords, and would log each attempt as an error.
+#[tokio::test]
+async fn request_that_outlives_its_server_does_not_keep_dialling() {
+    let env = Env::system();
+    let node = start(&NodeSettings::new("x")).await.unwrap();
+    let address: SocketAddr = node.access().urls()[0].rsplit('/').next().unwrap().parse().unwrap();
+    let witness = system(&node).await;
+    let mut requests = witness.subscribe("$SYS.REQ.SERVER.PING.ROUTEZ").await.unwrap();
+    // The server handles a connection's messages in order, so this reply follows the subscription.
+    until(&witness, "$SYS.REQ.SERVER.PING.IDZ", &Value::Null, |_| true).await;
+    let membership = node.membership();
+    let unanswered = tasks::spawn(async move { membership.tags("absent", WITHIN).await });
+    env.within(env.now() + WITHIN, requests.next()).await.expect("the request is sent");
+    node.stop().await.unwrap();
+    drop(unanswered);
+
+    let listener = tokio::net::TcpListener::bind(address).await.unwrap();
+    let by = env.now() + Duration::from_secs(3);
+    let mut dials = 0;
+    while env.within(by, listener.accept()).await.is_ok() {
+        dials += 1;
+    }
+    // The request's client and the witness may each have one attempt under way.
+    assert!(dials <= 2, "{dials}");
+}
+
 /// A client of the system account, whose password is in the server's configuration file.
 async fn system(node: &NodeBroker) -> Client {
     let file = std::fs::read_to_string(node.directory().join("server/nats.conf")).expect("a configuration");
@@ -342,6 +369,7 @@ async fn system(node: &NodeBroker) -> Client {
         .nth(1)
         .and_then(|rest| rest.split('"').next())
         .expect("a password");
-    let options = async_nats::ConnectOptions::new().user_and_password("system".into(), password.into());
+    let options =
+        async_nats::ConnectOptions::new().user_and_password("system".into(), password.into()).max_reconnects(1);
     options.connect(node.access().urls()).await.expect("the server runs")
 }

@@ -1,7 +1,7 @@
 //! The cost of operations in requests and sequential round trips, on three idle brokers.
 //!
-//! The counts do not depend on the machine, so a change of the table is a change of the design. Operators read the same
-//! table in `tests/tests/costs/README.md`.
+//! The counts do not depend on the machine, so a change of the table is a change of the design. The table is the last
+//! one in `tests/costs.txt`.
 
 mod families;
 mod leases;
@@ -10,7 +10,10 @@ use engine::jetstream::{Cost, Meter};
 use tests::Brokers;
 use tokio::runtime::Runtime;
 
-const PAGE: &str = include_str!("README.md");
+const COSTS: &str = include_str!("../../costs.txt");
+
+/// The line that begins this test's table.
+const TABLE_HEAD: &str = "# Calls of the library";
 
 /// How often a repeatable operation is measured.
 const RUNS: usize = 5;
@@ -69,15 +72,15 @@ fn usual_run<T>(mut runs: Vec<(T, Cost)>) -> (T, Cost) {
     runs.swap_remove(equal / 2)
 }
 
-/// The rows of the page, each with the heading of its family.
+/// The rows of the table, each with the heading of its family.
 fn table() -> Vec<Row> {
     let mut family = "";
     let mut rows = Vec::new();
-    for line in PAGE.lines() {
+    for line in COSTS.lines().skip_while(|line| !line.starts_with(TABLE_HEAD)) {
         if let Some(heading) = line.strip_prefix("## ") {
             family = heading;
         }
-        let mut cells = line.trim_matches('|').split('|').map(str::trim);
+        let mut cells = line.split('|').map(str::trim);
         if let (Some(operation), Some(Ok(requests)), Some(Ok(rounds))) =
             (cells.next(), cells.next().map(str::parse), cells.next().map(str::parse))
         {
@@ -100,7 +103,7 @@ fn every_operation_costs_exactly_what_the_table_says() {
     let mut found: Vec<Row> =
         counted.rows.into_iter().map(|(operation, cost)| (operation, cost.requests, cost.rounds)).collect();
     for (operation, requests, rounds) in &found {
-        println!("| {operation} | {requests} | {rounds} |");
+        println!("{operation} | {requests} | {rounds}");
     }
     let mut want = table();
     want.sort_unstable();
@@ -110,9 +113,6 @@ fn every_operation_costs_exactly_what_the_table_says() {
     }
     let missing: Vec<&Row> = found.iter().filter(|row| !want.contains(row)).collect();
     let wrong: Vec<&Row> = want.iter().filter(|row| !found.contains(row)).collect();
-    assert!(
-        missing.is_empty() && wrong.is_empty(),
-        "counted: {missing:#?}, and tests/tests/costs/README.md says {wrong:#?}"
-    );
-    assert_eq!(found.len(), want.len(), "a row stands twice in tests/tests/costs/README.md");
+    assert!(missing.is_empty() && wrong.is_empty(), "counted: {missing:#?}, and tests/costs.txt says {wrong:#?}");
+    assert_eq!(found.len(), want.len(), "a row stands twice in tests/costs.txt");
 }

@@ -1,4 +1,4 @@
-/* The types of the page: the node's replies as docs/reference/routes.md lists them, and the state that every view gets.
+/* The types of the page: the node's replies as GET /openapi.json describes them, and the state that every view gets.
    In a reply, null means unknown. This file has no code. */
 
 /**

@@ -1,8 +1,9 @@
 //! Writes the reference pages of commands and routes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use reqwest::StatusCode;
+use serde_json::Value;
 
 use crate::commands::Help;
 use crate::tour::Tour;
@@ -10,20 +11,21 @@ use crate::{Facts, schema, scope, tree};
 
 const UPDATE: &str = "UPDATE=1 cargo test --workspace --test surface";
 
-const ROUTES_LEAD: &str = "\
-The HTTP API of a node, with its [errors](#errors) and [events](#events). `GET /openapi.json` describes it for programs.
-[Metrics](metrics.md) lists what `GET /metrics` exports.
+const COMMANDS_LEAD: &str = "\
+Every command of [crewlet](#crewlet) and [loadgen](#loadgen), with its arguments and options. A command's `--help` explains
+them, with their defaults and examples. [Exit statuses](exit-statuses.md) has what the commands return.";
 
-- Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). The probes, the metrics, the webhooks and
-  that description need none. A token without [the route's scope](../operating/security.md#tokens-and-scopes) gets 403.
+const ROUTES_LEAD: &str = "\
+The HTTP API of a node, with its [errors](#errors) and [events](#events). `GET /openapi.json` describes each route's
+parameters, request, reply and statuses. [Metrics](metrics.md) lists what `GET /metrics` exports.
+
+- Send `Authorization: Bearer TOKEN` with a token of the [node file](node-file.md). That description needs none.
+  A token needs one of [the route's scopes](../operating/security.md#tokens-and-scopes), or `operate`.
 - A company document is [JSON or YAML](company.md#syntax). A refusal lists its `problems`, each with `path` and `rule`, and with `line`
   and `column` where the body has them. `PUT` and `PATCH /config` need a summary of the change, in
   the header `X-Summary` or the key `_summary`. With `dry_run=true` they answer 200, as `POST /config/plan` does.
 - `ETag` has the revision's id. A change with `If-Match` needs that revision to be active, and one with `If-None-Match: *` needs none to be.
 - A time is written as `2026-01-31T09:00:00Z`. A field without a value is null or absent. Later releases may add fields.";
-
-/// An option of this many commands stands once on the page.
-const SHARED_BY: usize = 5;
 
 /// Compares a page with its current text, or replaces it.
 pub(crate) fn check(path: &str, written: &str) {
@@ -54,10 +56,13 @@ fn names<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     names.into_iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ")
 }
 
+/// The long flag of an entry of `Options:`.
+fn long_flag(entry: &str) -> Option<&str> {
+    entry.split_whitespace().find(|word| word.starts_with("--"))
+}
+
 pub(crate) fn commands(helps: &[Help]) -> String {
-    let lead = "Every command of [crewlet](#crewlet) and [loadgen](#loadgen). `--help` also has examples. \
-                [Exit statuses](exit-statuses.md) has what they return.";
-    let mut page = head("Commands", lead);
+    let mut page = head("Commands", COMMANDS_LEAD);
     let options = |help: &Help| -> Vec<String> {
         help.entries("Options:").into_iter().filter(|entry| !entry.starts_with("-h, ")).collect()
     };
@@ -66,26 +71,21 @@ pub(crate) fn commands(helps: &[Help]) -> String {
         let runs = |help: &Help| help.entries("Commands:").is_empty() || help.usage().contains("[COMMAND]");
         let is_leaf = |help: &&Help| help.command.starts_with(&program.command) && runs(help);
         let leaves: Vec<&Help> = helps.iter().filter(is_leaf).collect();
-        let mut counts = BTreeMap::new();
+        let mut common: BTreeMap<String, usize> = BTreeMap::new();
         for entry in leaves.iter().flat_map(|help| options(help)) {
-            *counts.entry(entry).or_insert(0) += 1;
+            *common.entry(entry).or_insert(0) += 1;
         }
-        counts.retain(|_, count| *count >= SHARED_BY);
-        page += &format!("\n## {}\n\nOptions that many commands share:\n{}", program.command, table(counts.keys()));
+        common.retain(|_, count| *count * 2 > leaves.len());
+        page += &format!("\n## {}\n\nMost commands also take these:\n{}", program.command, table(common.keys()));
         for help in leaves {
-            page += &format!("\n### {}\n", help.command);
-            let (shared, own): (Vec<_>, Vec<_>) =
-                options(help).into_iter().partition(|entry| counts.contains_key(entry));
-            page += &format!(
-                "\n```\n{}\n```\n\n{}.\n",
-                help.usage(),
-                help.text.lines().next().unwrap().trim_end_matches('.')
-            );
-            page += &table(help.entries("Arguments:").iter().chain(&own));
-            if !shared.is_empty() {
-                let flags =
-                    shared.iter().filter_map(|entry| entry.split_whitespace().find(|word| word.starts_with("--")));
-                page += &format!("\n[Shared options](#{}): {}.\n", program.command, names(flags));
+            let summary = help.text.lines().next().unwrap().trim_end_matches('.');
+            page += &format!("\n### {}\n\n{summary}.\n", help.command);
+            let arguments = help.entries("Arguments:");
+            let own: Vec<String> = options(help).into_iter().filter(|entry| !common.contains_key(entry)).collect();
+            let flags: BTreeSet<&str> = own.iter().map(String::as_str).filter_map(long_flag).collect();
+            let taken = names(arguments.iter().filter_map(|entry| entry.split('\t').next()).chain(flags));
+            if !taken.is_empty() {
+                page += &format!("Takes {taken}.\n");
             }
         }
     }
@@ -107,42 +107,30 @@ fn fields(title: &str, paths: &[&str]) -> String {
     }
     let line = |(object, keys): (&str, Vec<&str>)| match object {
         "" => format!("- {title}: {}\n", names(keys)),
-        "[]" => format!("- {title}, a list of: {}\n", names(keys)),
         _ => format!("  - `{object}`: {}\n", names(keys)),
     };
     objects.into_iter().map(line).collect()
 }
 
+fn route_row(route: &str, operation: &Value) -> String {
+    let security = operation["security"].as_array().unwrap();
+    let mut scopes: Vec<&str> = security.iter().filter_map(|one| one["token"][0].as_str()).collect();
+    if scopes.len() > 1 {
+        scopes.retain(|name| *name != "operate");
+    }
+    let scopes = if scopes.is_empty() { "no token".to_owned() } else { names(scopes) };
+    let summary = operation["summary"].as_str().unwrap_or_default().replace('\n', " ");
+    let parameters = operation["parameters"].as_array().into_iter().flatten();
+    let query = names(parameters.filter(|found| found["in"] == "query").filter_map(|found| found["name"].as_str()));
+    let query = if query.is_empty() { query } else { format!(" Query: {query}.") };
+    format!("| `{route}` | {scopes} | {summary}{query} |\n")
+}
+
 pub(crate) fn routes(Tour { openapi, .. }: &Tour, facts: &Facts) -> String {
     let mut page = head("Routes", ROUTES_LEAD);
+    page += "\n| route | scopes | what it does |\n| --- | --- | --- |\n";
     for (route, operation) in schema::operations(openapi) {
-        let summary = operation["summary"].as_str().unwrap_or_default().replace('\n', " ");
-        page += &format!("\n## {route}\n\n{summary}\n\n");
-        for parameter in operation["parameters"].as_array().into_iter().flatten().filter(|found| found["in"] == "query")
-        {
-            let [name, about] = ["name", "description"].map(|key| parameter[key].as_str().unwrap_or_default());
-            let required = if parameter["required"] == true { ", required" } else { "" };
-            let kind =
-                parameter["schema"]["type"].as_str().or_else(|| parameter["schema"]["type"][0].as_str()).unwrap();
-            page += format!("- Parameter `{name}` ({kind}{required}). {about}").trim_end();
-            page += "\n";
-        }
-        let scopes = operation["security"].as_array().unwrap().iter().filter_map(|one| one["token"][0].as_str());
-        let scopes = names(scopes);
-        page += &if scopes.is_empty() { "- Needs no token.\n".to_owned() } else { format!("- Scopes: {scopes}\n") };
-        page += &fields("Request", &of(facts, &format!("{route} request"), "field"));
-        for (status, response) in
-            operation["responses"].as_object().unwrap().iter().filter(|(status, _)| *status < &"300".to_owned())
-        {
-            let mut paths = of(facts, &format!("{route} {status}"), "field");
-            if let Some(named) = response["content"]["application/json"]["schema"]["$ref"].as_str() {
-                paths.extend(of(facts, &format!("schema {}", named.rsplit('/').next().unwrap()), "field"));
-            }
-            paths.sort_unstable();
-            paths.dedup();
-            page += &fields("Reply", &paths);
-        }
-        page += &format!("- Statuses: {}\n", of(facts, &route, "status").join(", "));
+        page += &route_row(&route, operation);
     }
 
     page += "\n## Errors\n\nEvery error is a JSON object. Programs read its code in `error`.\n\n";

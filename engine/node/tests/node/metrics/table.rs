@@ -71,7 +71,8 @@ async fn node_that_waits_for_its_peers_has_every_counter_at_0_and_no_unknown_gau
     shows(&node, &[(&build, 1), ("starting", 1), ("ready", 0), ("draining", 0)]).await;
 
     let page = page(&node).await;
-    let may_be_absent = reference().into_iter().filter(|(_, (_, meaning))| meaning.contains("The sample is absent"));
+    let is_optional = |name: &str, meaning: &str| name.starts_with("crewlet_fleet_") || meaning.contains(" Absent ");
+    let may_be_absent = reference().into_iter().filter(|(name, (_, meaning))| is_optional(name, meaning));
     let may_be_absent: Vec<String> = may_be_absent.map(|(name, _)| name).collect();
     assert_eq!(missing_rows(&page).into_keys().collect::<Vec<_>>(), may_be_absent);
     assert!(may_be_absent.contains(&"crewlet_config_epoch".to_owned()));

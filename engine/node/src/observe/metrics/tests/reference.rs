@@ -7,7 +7,7 @@ const UPDATE: &str = "UPDATE=1 cargo test --workspace --lib metrics::tests::refe
 
 const LEAD: &str = "\
 Every metric of `GET /metrics`, in Prometheus's text format. From another host, the route needs [a token](../operating/monitoring.md#scrape-the-nodes).
-[Monitoring](../operating/monitoring.md) has the alerts and the boards that use them.
+[Monitoring](../operating/monitoring.md) has the alerts and the dashboards that use them.
 
 - Every counter and histogram exists from the node's start, at 0, with all values of its labels.
 - A gauge whose value is unknown has no sample. It is never 0 or NaN for that reason.
@@ -23,7 +23,7 @@ const SECTIONS: [(&str, &str, &[&Metric]); 3] = [
     ),
     (
         "The whole fleet",
-        "One node exports these: the holder of their duty. Take `max` over the nodes, because the holder changes.",
+        "Only the holder of their duty exports these, while it knows them. Take `max` over the nodes, because the holder changes.",
         fleet::ALL,
     ),
     ("The store", "Every node exports these, about its own requests and leases.", store::ALL),
@@ -35,6 +35,16 @@ fn label(Label { name, values }: &Label) -> String {
     if values.is_empty() { format!("`{name}`") } else { format!("`{name}`: {}", values.join(", ")) }
 }
 
+/// When a metric has no sample, without the two cases that the page states for all gauges of the fleet.
+fn absence(when: &str) -> Option<String> {
+    let when = when.trim_end_matches('.');
+    let Some(further) = when.strip_prefix("on all nodes but the duty's holder, ") else {
+        return Some(format!("Absent {when}."));
+    };
+    let further = further.strip_prefix("while unknown, and ").unwrap_or(further);
+    (further != "and while unknown").then(|| format!("Also absent {further}."))
+}
+
 fn row(metric: &Metric) -> String {
     let labels: Vec<String> = metric.labels.iter().map(label).collect();
     let mut meaning = vec![metric.help.to_owned()];
@@ -42,7 +52,7 @@ fn row(metric: &Metric) -> String {
         let bounds = bounds();
         meaning.push(format!("{} buckets, from {} s to {} s.", bounds.len(), bounds[0], bounds[bounds.len() - 1]));
     }
-    meaning.extend(metric.absent.map(|when| format!("The sample is absent {}.", when.trim_end_matches('.'))));
+    meaning.extend(metric.absent.and_then(absence));
     meaning.extend(metric.note.map(str::to_owned));
     let kind = match metric.kind {
         Kind::Counter => "counter",

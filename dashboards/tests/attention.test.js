@@ -351,6 +351,8 @@ test("every command and flag in the page's advice is in the reference", () => {
   for (const line of [...written, ...Object.keys(WAITS).flatMap((reason) => waitHelp(reason))]) {
     const section = sections.find(({ name }) => `${line} `.startsWith(`${name} `));
     assert.ok(section, line);
-    for (const flag of line.match(/--[\w-]+/g) ?? []) assert.ok(section.text.includes(`\`${flag}`), line);
+    // The options of most commands stand once, above the first command.
+    const options = section.text.includes("Takes only") ? section.text : section.text + sections[0].text;
+    for (const flag of line.match(/--[\w-]+/g) ?? []) assert.ok(options.includes(`\`${flag}`), line);
   }
 });

@@ -15,6 +15,8 @@ const COMMANDS_LEAD: &str = "\
 Every command of [crewlet](#crewlet) and [loadgen](#loadgen), with its arguments and options. A command's `--help` explains
 them, with their defaults and examples. [Exit statuses](exit-statuses.md) has what the commands return.";
 
+const COMMON_LEAD: &str = "A command takes these too, unless its entry says *only*:";
+
 const ROUTES_LEAD: &str = "\
 The HTTP API of a node, with its [errors](#errors) and [events](#events). `GET /openapi.json` describes each route's
 parameters, request, reply and statuses. [Metrics](metrics.md) lists what `GET /metrics` exports.
@@ -76,15 +78,21 @@ pub(crate) fn commands(helps: &[Help]) -> String {
             *common.entry(entry).or_insert(0) += 1;
         }
         common.retain(|_, count| *count * 2 > leaves.len());
-        page += &format!("\n## {}\n\nMost commands also take these:\n{}", program.command, table(common.keys()));
+        page += &format!("\n## {}\n\n{COMMON_LEAD}\n{}", program.command, table(common.keys()));
         for help in leaves {
             let summary = help.text.lines().next().unwrap().trim_end_matches('.');
             page += &format!("\n### {}\n\n{summary}.\n", help.command);
             let arguments = help.entries("Arguments:");
-            let own: Vec<String> = options(help).into_iter().filter(|entry| !common.contains_key(entry)).collect();
+            let mut own = options(help);
+            let has_common = common.keys().all(|entry| own.contains(entry));
+            if has_common {
+                own.retain(|entry| !common.contains_key(entry));
+            }
             let flags: BTreeSet<&str> = own.iter().map(String::as_str).filter_map(long_flag).collect();
             let taken = names(arguments.iter().filter_map(|entry| entry.split('\t').next()).chain(flags));
-            if !taken.is_empty() {
+            if !has_common {
+                page += &format!("Takes only {taken}.\n");
+            } else if !taken.is_empty() {
                 page += &format!("Takes {taken}.\n");
             }
         }

@@ -245,16 +245,25 @@ fn every_name_is_in_the_sources() {
     assert!(checked > 30, "only {checked} names were found");
 }
 
-/// The reference explains every log event.
+/// The arguments of a macro, from the text behind its opening bracket.
+fn arguments(call: &str) -> &str {
+    let mut depth = 1;
+    let end = call.find(|letter: char| {
+        depth += i32::from(letter == '(') - i32::from(letter == ')');
+        depth == 0
+    });
+    &call[..end.unwrap_or(call.len())]
+}
+
+/// The reference explains every event that the default filter logs.
 #[test]
 fn every_event_is_explained() {
     let page = tree::read("docs/reference/log-events.md");
     let mut events = BTreeSet::new();
     for file in tree::files(&[".rs"]).into_iter().filter(|file| file.path.contains("/src/")) {
-        for level in ["error", "warn", "info", "debug"] {
+        for level in ["error", "warn", "info"] {
             for call in file.text.split(&format!("tracing::{level}!(")).skip(1) {
-                let call = call.split(");").next().unwrap_or_default();
-                let texts = call.split('"').skip(1).step_by(2);
+                let texts = arguments(call).split('"').skip(1).step_by(2);
                 let event =
                     texts.map(|text| text.split(':').next().unwrap_or_default()).filter(|text| is_snake(text)).last();
                 events.extend(event.filter(|event| *event != "nats_server").map(str::to_owned));

@@ -8,7 +8,7 @@
 //! leases, each with its own deadline. `epochs` holds the base of each one's tokens, and never expires.
 //!
 //! Uses [`crate::store`]. Protocol: `docs/internals/leases.md`. Requests of each operation:
-//! `tests/costs.txt`. Tests: `tests/src/cases/lease_*.rs`.
+//! `tests/tests/costs/README.md`. Tests: `tests/src/cases/lease_*.rs`.
 
 // The life of a lease. Read `claim`, `base`, `held` and `renew` first.
 mod base;

@@ -14,6 +14,7 @@
 //! | `trial` | every node | undoes the revision if it needs a confirmation, and gets none |
 //!
 //! Uses [`crate::plane`], [`crate::local`] and [`coordproto::posture`]. Tests: `control/tests`.
+//! `engine/node/tests/behaviours.md` lists every behaviour with its test.
 
 pub(crate) mod accept;
 mod activate;

@@ -96,7 +96,7 @@ fn fresh(path: &str, want: &str) {
 
 #[test]
 fn the_page_of_the_slots_is_written_from_the_table() {
-    fresh("docs/reference/slots.md", &pages::slots(&Family::all()));
+    fresh("docs/reference/slots.md", &pages::slots());
 }
 
 #[test]

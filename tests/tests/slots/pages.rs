@@ -4,7 +4,6 @@ use std::fmt::Write as _;
 
 use coordproto::slot::{Age, OnUnknown, RemovedBy, Retention, SLOTS, Slot, spoken};
 
-use super::Family;
 use super::example::GREETINGS;
 use crate::tidy::tree;
 
@@ -57,13 +56,6 @@ Rebases, sandbox runs, objects and the state log's positions serve subsystems th
 | --- | --- | --- |
 ";
 
-const FILES: &str = "
-## Where they are in the code
-
-| slot | record | family |
-| --- | --- | --- |
-";
-
 fn age(slot: &Slot) -> String {
     match (&slot.age, slot.age.of(&Retention::default())) {
         (Age::LeaseTtl | Age::RateWindows(_) | Age::ReconcileIntervals(_), Some(age)) => {
@@ -99,14 +91,7 @@ fn on_unknown(slot: &Slot) -> String {
     }
 }
 
-fn code(paths: impl IntoIterator<Item = String>) -> String {
-    let mut paths: Vec<String> = paths.into_iter().map(|path| format!("`{path}`")).collect();
-    paths.sort();
-    paths.dedup();
-    paths.join(", ")
-}
-
-pub(super) fn slots(families: &[Family]) -> String {
+pub(super) fn slots() -> String {
     let mut page = format!("{HEAD}{}\n{AGES}", super::REWRITE);
     let mut row = |row: String| writeln!(page, "{row}").expect("a string takes everything");
     for slot in SLOTS {
@@ -120,12 +105,6 @@ pub(super) fn slots(families: &[Family]) -> String {
     for slot in SLOTS {
         let (node, library) = super::uses::of(slot);
         row(format!("| `{}` | {} | {} |", slot.name, node.unwrap_or("nothing"), library.unwrap_or("–")));
-    }
-    row(FILES.trim_end().to_owned());
-    for slot in SLOTS {
-        let own: Vec<&Family> = families.iter().filter(|family| family.stands_on(slot)).collect();
-        let records = code(own.iter().flat_map(|family| family.records()));
-        row(format!("| `{}` | {records} | {} |", slot.name, code(own.iter().map(|family| family.path.clone()))));
     }
     page
 }

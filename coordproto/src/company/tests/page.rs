@@ -106,12 +106,16 @@ fn part<'a>(shape: &'a Shape, key: &str) -> Option<&'a Shape> {
 fn tables(shape: &Shape, path: &str, page: &mut String) {
     let Shape::Fields(fields) = shape else { return };
     let title = if path.is_empty() { "The document".to_owned() } else { format!("`{path}`") };
-    write!(page, "\n## {title}\n| field | value | at most | |\n| --- | --- | --- | --- |\n").unwrap();
+    let mut table = "| field | value | at most | |\n| --- | --- | --- | --- |\n".to_owned();
     for field @ Field { name, about, shape, required, since, .. } in *fields {
         let required = if *required { ", required" } else { "" };
         let since = if *since > 1 { format!("; version {since}") } else { String::new() };
-        writeln!(page, "| `{name}` | {}{required}{since} | {} | {about} |", kind(shape), limit(field)).unwrap();
+        writeln!(table, "| `{name}` | {}{required}{since} | {} | {about} |", kind(shape), limit(field)).unwrap();
     }
+    if page.contains(&format!("\n## `budget`\n{table}\n")) {
+        "The fields of [`budget`](#budget).\n".clone_into(&mut table);
+    }
+    write!(page, "\n## {title}\n{table}").unwrap();
     for field in *fields {
         let path = if path.is_empty() { field.name.to_owned() } else { format!("{path}.{}", field.name) };
         match &field.shape {

@@ -6,7 +6,7 @@ use std::hint::black_box;
 
 use benches::{budget, index_reply, record};
 use bytes::Bytes;
-use coordproto::api::info;
+use coordproto::jetstream::info;
 use coordproto::record::budget::BudgetRecord;
 use coordproto::record::lease::LeaseRecord;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};

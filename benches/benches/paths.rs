@@ -6,16 +6,16 @@ use std::hint::black_box;
 use std::time::Duration;
 
 use benches::{paths, seat};
-use coordproto::key::Class;
+use coordproto::key::KeyClass;
 use coordproto::lease::LeaseRequest;
-use coordproto::slot::Retention;
+use coordproto::slot::RetentionSettings;
 use criterion::{Criterion, criterion_group, criterion_main};
 use engine::env::Env;
-use engine::lease::{Claim, Config, Lease, Leases};
-use engine::slots::Settings;
+use engine::lease::{LeaseClaim, LeaseConfig, Leases, Tenure};
+use engine::slots::BucketSettings;
 use engine::slots::budgets::{Budgets, Caps};
 use engine::store::ReadConsistency;
-use engine::store::memory::Memory;
+use engine::store::memory::MemoryStore;
 use tokio::runtime::{Builder, Runtime};
 
 /// The seats that are held beside the claimed one.
@@ -43,23 +43,24 @@ fn runtime() -> Runtime {
     Builder::new_current_thread().enable_all().build().expect("a runtime")
 }
 
-async fn held(leases: &Leases<Memory>, n: usize) -> Lease {
+async fn held(leases: &Leases<MemoryStore>, n: usize) -> Tenure {
     let terms = LeaseRequest::new(seat(n), "n007:9f86d081884c7d65", TTL);
     match leases.claim(&terms).await {
-        Ok(Claim::Held(lease)) => lease,
+        Ok(LeaseClaim::Held(lease)) => lease,
         other => panic!("seat {n} was not granted: {other:?}"),
     }
 }
 
-async fn open() -> (Leases<Memory>, Budgets<Memory>) {
+async fn open() -> (Leases<MemoryStore>, Budgets<MemoryStore>) {
     let env = Env::seeded(1);
-    let store = Memory::new(env.clone());
-    let config = Config { lease_ttl: TTL, ..Config::default() };
+    let store = MemoryStore::new(env.clone());
+    let config = LeaseConfig { lease_ttl: TTL, ..LeaseConfig::default() };
     let leases = Leases::open(env, &store, &config).await.expect("the buckets open");
     for n in 0..HELD {
         held(&leases, n).await;
     }
-    let settings = Settings { prefix: config.prefix, replicas: config.replicas, retention: Retention::default() };
+    let settings =
+        BucketSettings { prefix: config.prefix, replicas: config.replicas, retention: RetentionSettings::default() };
     (leases, Budgets::open(&store, &settings).await.expect("the bucket opens"))
 }
 
@@ -77,7 +78,7 @@ fn twin(c: &mut Criterion) {
     });
     let lease = runtime.block_on(held(&leases, HELD));
     group.bench_function("renew", |b| b.iter(|| runtime.block_on(async { black_box(leases.renew(&lease).await) })));
-    let all: Vec<Lease> = runtime.block_on(async {
+    let all: Vec<Tenure> = runtime.block_on(async {
         let mut all = Vec::with_capacity(HELD);
         for n in 0..HELD {
             all.push(held(&leases, n).await);
@@ -87,7 +88,7 @@ fn twin(c: &mut Criterion) {
     group.bench_function("renew 100 in a burst", |b| {
         b.iter(|| runtime.block_on(async { black_box(leases.renew_all(&all).await) }));
     });
-    let seats = Class::seat();
+    let seats = KeyClass::seat();
     group.bench_function("list the seats, certified by the leader", |b| {
         b.iter(|| runtime.block_on(async { black_box(leases.list(&seats, &ReadConsistency::Leader).await) }));
     });

@@ -18,9 +18,9 @@ pub mod results;
 pub mod timed;
 pub mod work;
 
-use coordproto::attempt::Trail;
+use coordproto::attempt::AttemptTrail;
 use coordproto::key::Resource;
-use coordproto::record::budget::{BudgetRecord, Spend};
+use coordproto::record::budget::{BudgetRecord, WindowSpend};
 use coordproto::record::lease::LeaseRecord;
 use coordproto::window::ByPeriod;
 
@@ -50,7 +50,7 @@ pub fn record() -> LeaseRecord {
 
 /// The budget record of a company.
 pub fn budget() -> BudgetRecord {
-    let spend = |label: &str| Spend::none(label.parse().expect("a label"));
+    let spend = |label: &str| WindowSpend::none(label.parse().expect("a label"));
     let mut slots = ByPeriod { day: spend("2026-01-02"), week: spend("2026-W01"), month: spend("2026-01") };
     slots.day.spent = 12_345;
     slots.week.spent = 123_456;
@@ -59,10 +59,10 @@ pub fn budget() -> BudgetRecord {
 }
 
 /// The notes of a record that this many other processes also write.
-pub fn trail(others: u64) -> Trail {
+pub fn trail(others: u64) -> AttemptTrail {
     let earlier = (0..others).map(|n| format!(" {:x}.{}:{}", 0x9f_86d0_8000 + n, 70 + n, 1_234_000 + n));
     let text = format!("3f9a0c21d1.42 1233000{}", earlier.collect::<String>());
-    Trail { over: Some(1_234_566), text: Some(text.into()) }
+    AttemptTrail { over: Some(1_234_566), text: Some(text.into()) }
 }
 
 /// A leader's reply to a read of seat number 42.

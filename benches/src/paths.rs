@@ -13,19 +13,19 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::api::direct::Batch;
-use coordproto::api::{info, message, puback, verdict};
 use coordproto::attempt::AttemptId;
+use coordproto::jetstream::direct::DirectBatch;
+use coordproto::jetstream::{info, message, puback, verdict};
 use coordproto::key::{Key, Resource};
-use coordproto::lease::{Expiry, step};
-use coordproto::listing::{self, Collected, Index, StreamState, Version};
+use coordproto::lease::{LeaseExpiry, step};
+use coordproto::listing::{self, CollectedRecords, KeyIndex, KeyVersion, StreamState};
 use coordproto::record::budget::BudgetRecord;
 use coordproto::record::lease::LeaseRecord;
 use coordproto::tally::{self, Ceilings};
-use coordproto::window::{Label, Windows, Zone};
+use coordproto::window::{WindowLabel, Windows, Zone};
 use engine::env::Env;
-use engine::jetstream::pending::{self, Delivery, Event, NEVER, PendingRequests, Room, Tick};
-use engine::metrics::Bench;
+use engine::jetstream::pending::{self, NEVER, PendingRequests, ReplyCapacity, ReplyRouting, RequestEvent, WheelTick};
+use engine::metrics::CountingBench;
 use jiff::Timestamp;
 
 use crate::work::{Path, Work, each, on};
@@ -75,7 +75,7 @@ pub const ALL: [Path; 32] = [
         on(record(), |record| {
             let written = instant();
             let now = instant();
-            let live = record.is_live(written, Expiry::ByAge(Duration::from_secs(45)), now);
+            let live = record.is_live(written, LeaseExpiry::ByAge(Duration::from_secs(45)), now);
             black_box(step(Some(record), live, "n007:9f86d081884c7d65"));
         })
     }),
@@ -91,7 +91,7 @@ pub const ALL: [Path; 32] = [
     }),
     Path::quick("window label: read", || {
         on(["2026-01-02", "2026-W01", "2026-01"].map(str::to_owned), |texts| {
-            texts.iter().for_each(|text| done(text.parse::<Label>()))
+            texts.iter().for_each(|text| done(text.parse::<WindowLabel>()))
         })
     }),
     Path::quick("tally: a charge is admitted", || charged(9_999_999)),
@@ -104,7 +104,7 @@ pub const ALL: [Path; 32] = [
     Path::quick("tally: spend after the fact", || {
         let windows = windows();
         on(budget(), move |record| {
-            done(tally::charge_all(Some(record), [tally::Charge::Post { tokens: 1_234, windows: &windows }]))
+            done(tally::charge_all(Some(record), [tally::TokenCharge::Post { tokens: 1_234, windows: &windows }]))
         })
     }),
     Path::quick("attempt: the header of a write, 10 others", || {
@@ -116,7 +116,7 @@ pub const ALL: [Path; 32] = [
     Path::quick("pending: asked, answered and gone", answered),
     Path::quick("pending: a tick, one of 1,000 is due", ticked),
     Path::quick("metrics: count one operation", || {
-        on((Env::seeded(1), Bench::default()), |(env, counters)| counters.count(env))
+        on((Env::seeded(1), CountingBench::default()), |(env, counters)| counters.count(env))
     }),
 ];
 
@@ -174,7 +174,7 @@ fn headers() -> Box<dyn Work> {
         ("Nats-Last-Sequence", "0".to_owned()),
     ];
     on(headers, |headers| {
-        let mut batch = Batch::of("KV_crewlet_leases");
+        let mut batch = DirectBatch::of("KV_crewlet_leases");
         let part = batch.take(None, None, headers.iter().map(|(name, value)| (*name, value.as_str())));
         assert!(part.is_ok());
         done(part);
@@ -185,17 +185,17 @@ fn indexed(keys: usize) -> Box<dyn Work> {
     on(Bytes::from(index_reply(keys)), |reply| done(info::parse(reply)))
 }
 
-fn version(n: usize) -> Version {
-    Version { revision: n as u64 + 1, written: instant(), value: Some(Bytes::from_static(b"a value")) }
+fn version(n: usize) -> KeyVersion {
+    KeyVersion { revision: n as u64 + 1, written: instant(), value: Some(Bytes::from_static(b"a value")) }
 }
 
 /// A scan that misses some keys: compares it with the index, resolves the missing keys, and builds the listing.
 fn certified(keys: usize) -> Box<dyn Work> {
     let names: Vec<Key> = (0..keys).map(|n| seat(n).key().clone()).collect();
     let index =
-        Index::of_keys(names.clone(), StreamState { clock: instant(), last_seq: keys as u64, records: keys as u64 });
+        KeyIndex::of_keys(names.clone(), StreamState { clock: instant(), last_seq: keys as u64, records: keys as u64 });
     let delivered = move |_| {
-        let mut collected = Collected::default();
+        let mut collected = CollectedRecords::default();
         for (n, name) in names.iter().enumerate().filter(|(n, _)| n % LOST != 0) {
             collected.take(name.clone(), version(n));
         }
@@ -212,9 +212,9 @@ fn certified(keys: usize) -> Box<dyn Work> {
 
 /// Checks that a replica's copy contains the barrier, and returns its live keys.
 fn proved(keys: usize) -> Box<dyn Work> {
-    let copy: Vec<(Key, Version)> = (0..keys).map(|n| (seat(n).key().clone(), version(n))).collect();
+    let copy: Vec<(Key, KeyVersion)> = (0..keys).map(|n| (seat(n).key().clone(), version(n))).collect();
     let barrier = copy[keys / 2].0.clone();
-    let filter = coordproto::key::Class::seat().filter();
+    let filter = coordproto::key::KeyClass::seat().filter();
     each(
         move |_| copy.clone(),
         move |copy| {
@@ -225,9 +225,9 @@ fn proved(keys: usize) -> Box<dyn Work> {
 }
 
 /// Creates pending requests. In each tick, one of them is due for a resend.
-fn waiting() -> (PendingRequests<Bytes>, Vec<pending::Key>) {
+fn waiting() -> (PendingRequests<Bytes>, Vec<pending::RequestKey>) {
     let mut pending = PendingRequests::with_capacity(WAITING + 1);
-    let keys = (1..=WAITING as Tick).map(|tick| pending.insert(NEVER, tick, Room::Answer)).collect();
+    let keys = (1..=WAITING as WheelTick).map(|tick| pending.insert(NEVER, tick, ReplyCapacity::Answer)).collect();
     (pending, keys)
 }
 
@@ -238,9 +238,9 @@ fn answered() -> Box<dyn Work> {
     each(
         |_| Bytes::from_static(STORED),
         move |reply| {
-            let key = pending.insert(WAITING as Tick, NEVER, Room::Answer);
+            let key = pending.insert(WAITING as WheelTick, NEVER, ReplyCapacity::Answer);
             assert!(pending.poll(key, &mut context).is_pending(), "it has no answer yet");
-            if let Delivery::Taken(Some(waker)) = pending.deliver(key, reply, true) {
+            if let ReplyRouting::Taken(Some(waker)) = pending.deliver(key, reply, true) {
                 waker.wake();
             }
             let told = pending.poll(key, &mut context);
@@ -262,8 +262,8 @@ fn ticked() -> Box<dyn Work> {
         assert!(pending.poll(key, &mut context).is_pending(), "it is not due yet");
         pending.advance(now, &mut wake);
         wake.drain(..).for_each(Waker::wake);
-        assert_eq!(pending.poll(key, &mut context), Poll::Ready(Event::Resend));
-        pending.resend_at(key, now + WAITING as Tick);
+        assert_eq!(pending.poll(key, &mut context), Poll::Ready(RequestEvent::Resend));
+        pending.resend_at(key, now + WAITING as WheelTick);
         done(pending.next_due());
     })
 }

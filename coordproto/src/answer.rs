@@ -116,6 +116,8 @@ pub enum Cause {
     TooLarge(Box<str>),
     /// This bucket, which the process had opened, is gone with its records. Only a new handle creates it again.
     BucketLost(Box<str>),
+    /// The bucket cannot be opened, for this reason: its settings are unsafe, or the account may not create it.
+    BucketUnusable(Box<str>),
     /// A later release has upgraded the store to this lease protocol.
     LaterProtocol(u32),
     /// An earlier request with the same id is under way, or its process died during it.
@@ -127,7 +129,10 @@ pub enum Cause {
 impl Cause {
     /// Whether every retry fails in the same way, until a process is restarted or upgraded.
     pub fn is_final(&self) -> bool {
-        matches!(self, Cause::BucketLost(_) | Cause::LaterProtocol(_) | Cause::EarlierInDoubt)
+        matches!(
+            self,
+            Cause::BucketLost(_) | Cause::BucketUnusable(_) | Cause::LaterProtocol(_) | Cause::EarlierInDoubt
+        )
     }
 
     /// A value that cannot be decoded, with the decoder's error. That can quote the whole value, so a long text loses its
@@ -165,6 +170,7 @@ impl fmt::Display for Cause {
             Cause::BucketLost(bucket) => {
                 write!(f, "the brokers have lost the bucket {bucket} with its records. A new process creates it again")
             }
+            Cause::BucketUnusable(why) => f.write_str(why),
             Cause::LaterProtocol(protocol) => {
                 write!(f, "the store has the later lease protocol {protocol}. Upgrade this program")
             }

@@ -51,7 +51,7 @@ impl FromStr for AttemptId {
 
 /// What a stored version says about the write that made it, and about earlier ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Trail {
+pub struct AttemptTrail {
     /// The revision that the write replaced, 0 for none; `None` when the write had no condition.
     pub over: Option<u64>,
     /// The text of [`HEADER`].
@@ -60,7 +60,7 @@ pub struct Trail {
 
 /// What a version says about a refused attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum AttemptFate {
     /// The attempt was stored at this revision.
     Stored(u64),
     /// The attempt was never stored and never will be.
@@ -73,10 +73,10 @@ pub enum Fate {
     Unclear,
 }
 
-impl Trail {
+impl AttemptTrail {
     /// Of a version whose writer is unknown: it says nothing about any write.
-    pub fn unknown(revision: u64) -> Trail {
-        Trail { over: Some(revision), text: None }
+    pub fn unknown(revision: u64) -> AttemptTrail {
+        AttemptTrail { over: Some(revision), text: None }
     }
 
     /// The id of the write that made the version.
@@ -90,17 +90,17 @@ impl Trail {
     }
 
     /// What this version, read at `revision`, says about `attempt`, which replaces revision `over`.
-    pub fn fate(&self, revision: u64, attempt: AttemptId, over: u64) -> Fate {
+    pub fn fate(&self, revision: u64, attempt: AttemptId, over: u64) -> AttemptFate {
         if revision <= over {
-            return if revision == over { Fate::Open } else { Fate::Stale };
+            return if revision == over { AttemptFate::Open } else { AttemptFate::Stale };
         }
         if self.attempt() == Some(attempt) {
-            return Fate::Stored(revision);
+            return AttemptFate::Stored(revision);
         }
         if let Some((_, revision)) = self.earlier().find(|(earlier, _)| *earlier == attempt) {
-            return Fate::Stored(revision);
+            return AttemptFate::Stored(revision);
         }
-        if self.complete_from(revision) <= over { Fate::Refused } else { Fate::Unclear }
+        if self.complete_from(revision) <= over { AttemptFate::Refused } else { AttemptFate::Unclear }
     }
 
     /// The header for a write by `attempt` that replaces this version, read at `revision`. A process omits its own `settled`
@@ -162,8 +162,8 @@ mod tests {
         AttemptId { writer, number }
     }
 
-    fn trail(over: Option<u64>, text: &str) -> Trail {
-        Trail { over, text: Some(text.into()) }
+    fn trail(over: Option<u64>, text: &str) -> AttemptTrail {
+        AttemptTrail { over, text: Some(text.into()) }
     }
 
     #[test]
@@ -187,13 +187,16 @@ mod tests {
 
     #[test]
     fn version_without_a_header_tells_only_what_it_replaced() {
-        let (mine, plain) = (id(1, 1), |over| Trail { over, text: None });
-        assert_eq!(plain(Some(7)).fate(9, mine, 7), Fate::Refused);
-        assert_eq!(plain(Some(8)).fate(9, mine, 7), Fate::Unclear);
-        assert_eq!(plain(None).fate(9, mine, 7), Fate::Unclear);
-        assert_eq!((plain(None).fate(8, mine, 7), Trail::unknown(8).fate(8, mine, 7)), (Fate::Refused, Fate::Unclear));
-        assert_eq!(plain(None).fate(7, mine, 7), Fate::Open);
-        assert_eq!(plain(None).fate(6, mine, 7), Fate::Stale);
+        let (mine, plain) = (id(1, 1), |over| AttemptTrail { over, text: None });
+        assert_eq!(plain(Some(7)).fate(9, mine, 7), AttemptFate::Refused);
+        assert_eq!(plain(Some(8)).fate(9, mine, 7), AttemptFate::Unclear);
+        assert_eq!(plain(None).fate(9, mine, 7), AttemptFate::Unclear);
+        assert_eq!(
+            (plain(None).fate(8, mine, 7), AttemptTrail::unknown(8).fate(8, mine, 7)),
+            (AttemptFate::Refused, AttemptFate::Unclear)
+        );
+        assert_eq!(plain(None).fate(7, mine, 7), AttemptFate::Open);
+        assert_eq!(plain(None).fate(6, mine, 7), AttemptFate::Stale);
     }
 
     #[test]
@@ -204,9 +207,9 @@ mod tests {
         }
         let last = trail(Some(writers - 1), &text);
         assert_eq!(last.others(), EARLIER_MAX);
-        assert_eq!(last.fate(writers, id(writers - 9, 0), writers - 9), Fate::Stored(writers - 8));
-        assert_eq!(last.fate(writers, id(999, 0), writers - 9), Fate::Refused);
-        assert_eq!(last.fate(writers, id(999, 0), 3), Fate::Unclear);
+        assert_eq!(last.fate(writers, id(writers - 9, 0), writers - 9), AttemptFate::Stored(writers - 8));
+        assert_eq!(last.fate(writers, id(999, 0), writers - 9), AttemptFate::Refused);
+        assert_eq!(last.fate(writers, id(999, 0), 3), AttemptFate::Unclear);
         // A process that writes alone from then on repeats the list for a while, then drops it.
         for (later, others) in
             [(writers, EARLIER_MAX), (EARLIER_FROM + writers - 3, 4), (EARLIER_FROM + 2 * writers, 0)]
@@ -242,7 +245,7 @@ mod tests {
         /// true or unclear.
         #[test]
         fn fate_is_true_or_unclear(steps in proptest::collection::vec((step(), any::<bool>()), 1..200)) {
-            let (mut revision, mut stands, mut number) = (0, Trail { over: Some(0), text: Some("f.0 0".into()) }, 0);
+            let (mut revision, mut stands, mut number) = (0, AttemptTrail { over: Some(0), text: Some("f.0 0".into()) }, 0);
             // Each attempt in doubt, the revision it replaces, and the revision it was stored at.
             let mut doubts: Vec<(AttemptId, u64, Option<u64>)> = Vec::new();
             for (step, in_doubt) in steps {
@@ -265,12 +268,12 @@ mod tests {
                 if let (Step::Change(writer) | Step::Replace(writer), true) = (step, in_doubt) {
                     doubts.push((id(writer, number), revision, Some(revision + 1)));
                 }
-                (revision, stands) = (revision + 1, Trail { over, text: text.map(Into::into) });
+                (revision, stands) = (revision + 1, AttemptTrail { over, text: text.map(Into::into) });
                 for (attempt, over, stored) in &doubts {
                     match stands.fate(revision, *attempt, *over) {
-                        Fate::Stored(told) => prop_assert_eq!(Some(told), *stored),
-                        Fate::Refused => prop_assert_eq!(None, *stored),
-                        Fate::Unclear => {}
+                        AttemptFate::Stored(told) => prop_assert_eq!(Some(told), *stored),
+                        AttemptFate::Refused => prop_assert_eq!(None, *stored),
+                        AttemptFate::Unclear => {}
                         fate => prop_assert!(false, "{:?}", fate),
                     }
                 }

@@ -9,9 +9,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
-use crate::record::budget::{Batches, BudgetRecord, Counted, Spend};
-use crate::tally::{Ceilings, Charge, Charged, Tally, charge_all};
-use crate::window::{ByPeriod, Label, Period, Windows};
+use crate::record::budget::{BudgetRecord, CountedBatch, CountedBatches, WindowSpend};
+use crate::tally::{Ceilings, ChargeResult, RecordTally, TokenCharge, charge_all};
+use crate::window::{ByPeriod, Period, WindowLabel, Windows};
 
 /// How long a record names a batch, in seconds. It must exceed the time for which a sender waits for the result, and the
 /// differences between the clocks of nodes.
@@ -22,8 +22,8 @@ pub const NAMED_MAX: usize = 2048;
 
 /// One charge of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Wire", into = "Wire")]
-pub struct Item {
+#[serde(try_from = "PendingChargeWire", into = "PendingChargeWire")]
+pub struct PendingCharge {
     /// The tokens. With ceilings, 0 refuses a call before it is made.
     pub tokens: u64,
     /// The windows to charge.
@@ -32,54 +32,54 @@ pub struct Item {
     pub check: Option<(Ceilings, Timestamp)>,
 }
 
-impl Item {
+impl PendingCharge {
     /// Whether it refuses a call, and counts nothing.
     pub fn is_refusal(&self) -> bool {
         self.tokens == 0
     }
 
     /// The charge to count.
-    pub fn charge(&self) -> Charge<'_> {
+    pub fn charge(&self) -> TokenCharge<'_> {
         let tokens = self.tokens;
         let windows = &self.windows;
         match &self.check {
-            Some((ceilings, now)) if tokens == 0 => Charge::Refuse { windows, ceilings, now: *now },
-            Some((ceilings, now)) => Charge::Judged { tokens, windows, ceilings, now: *now },
-            None => Charge::Post { tokens, windows },
+            Some((ceilings, now)) if tokens == 0 => TokenCharge::Refuse { windows, ceilings, now: *now },
+            Some((ceilings, now)) => TokenCharge::Judged { tokens, windows, ceilings, now: *now },
+            None => TokenCharge::Post { tokens, windows },
         }
     }
 }
 
 /// An item as it is sent. The process that counts needs only the labels of the windows.
 #[derive(Serialize, Deserialize)]
-struct Wire {
+struct PendingChargeWire {
     tokens: u64,
-    windows: ByPeriod<Label>,
+    windows: ByPeriod<WindowLabel>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     check: Option<(Ceilings, Timestamp)>,
 }
 
-impl From<Item> for Wire {
-    fn from(item: Item) -> Wire {
+impl From<PendingCharge> for PendingChargeWire {
+    fn from(item: PendingCharge) -> PendingChargeWire {
         let windows = ByPeriod::from_fn(|period| item.windows[period].label);
-        Wire { tokens: item.tokens, windows, check: item.check }
+        PendingChargeWire { tokens: item.tokens, windows, check: item.check }
     }
 }
 
-impl TryFrom<Wire> for Item {
+impl TryFrom<PendingChargeWire> for PendingCharge {
     type Error = String;
 
-    fn try_from(Wire { tokens, windows, check }: Wire) -> Result<Item, String> {
+    fn try_from(PendingChargeWire { tokens, windows, check }: PendingChargeWire) -> Result<PendingCharge, String> {
         match Period::ALL.into_iter().find(|period| windows[*period].period() != *period) {
             Some(period) => Err(format!("{} is no {period}", windows[period])),
-            None => Ok(Item { tokens, windows: Windows::labelled(windows), check }),
+            None => Ok(PendingCharge { tokens, windows: Windows::labelled(windows), check }),
         }
     }
 }
 
 /// The charges that one process sends together. Its content never changes. A sender has one batch at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Batch {
+pub struct ChargeBatch {
     /// The process that made it: a random number below 2^53, as JSON has them.
     pub sender: u64,
     /// Its number. The sender's next batch has a higher one.
@@ -87,19 +87,19 @@ pub struct Batch {
     /// A revision of the record that the sender knew before it sent the batch.
     pub since: u64,
     /// The charges, in order.
-    pub items: Vec<Item>,
+    pub items: Vec<PendingCharge>,
 }
 
 /// The reply to a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Reply {
+pub enum BatchReply {
     /// Counted, at this revision or before.
     Counted {
         /// The record's revision.
         revision: u64,
         /// The spend before the batch; `None` without a record.
-        before: Option<ByPeriod<Spend>>,
+        before: Option<ByPeriod<WindowSpend>>,
     },
     /// Another process counts. This one did not count the batch.
     Elsewhere(u64),
@@ -110,17 +110,17 @@ pub enum Reply {
 }
 
 /// Judges the charges of a batch by the spend before it.
-pub fn judge(before: Option<ByPeriod<Spend>>, items: &[Item]) -> Vec<Charged> {
+pub fn judge(before: Option<ByPeriod<WindowSpend>>, items: &[PendingCharge]) -> Vec<ChargeResult> {
     let record = before.map(bare);
-    charge_all(record.as_ref(), items.iter().map(Item::charge)).1
+    charge_all(record.as_ref(), items.iter().map(PendingCharge::charge)).1
 }
 
-pub(crate) fn bare(slots: ByPeriod<Spend>) -> BudgetRecord {
-    BudgetRecord { slots, batches: Batches::default(), newer: Map::new() }
+pub(crate) fn bare(slots: ByPeriod<WindowSpend>) -> BudgetRecord {
+    BudgetRecord { slots, batches: CountedBatches::default(), newer: Map::new() }
 }
 
 /// Whether a record contains a batch: `None` if it does not.
-pub fn find(record: &BudgetRecord, revision: u64, batch: &Batch) -> Option<Reply> {
+pub fn find(record: &BudgetRecord, revision: u64, batch: &ChargeBatch) -> Option<BatchReply> {
     let last = record.batches.last.iter().find(|last| last.sender == batch.sender);
     known(&record.batches, last, &record.slots, revision, batch)
 }
@@ -134,10 +134,10 @@ pub(crate) fn count<'a>(
     record: Option<&BudgetRecord>,
     revision: u64,
     written: Timestamp,
-    batches: impl IntoIterator<Item = (&'a Batch, bool)>,
-    mut also: impl FnMut(usize, &mut Tally),
-) -> (Option<BudgetRecord>, Vec<Reply>) {
-    let mut tally = Tally { record: record.cloned(), changed: false };
+    batches: impl IntoIterator<Item = (&'a ChargeBatch, bool)>,
+    mut also: impl FnMut(usize, &mut RecordTally),
+) -> (Option<BudgetRecord>, Vec<BatchReply>) {
+    let mut tally = RecordTally { record: record.cloned(), changed: false };
     let mut names = tally.record.as_mut().map(|record| std::mem::take(&mut record.batches)).unwrap_or_default();
     let mut replies = Vec::new();
     for (batch, named) in batches {
@@ -149,14 +149,14 @@ pub(crate) fn count<'a>(
             replies.push(reply);
             continue;
         }
-        replies.push(Reply::Counted { revision, before });
+        replies.push(BatchReply::Counted { revision, before });
         for item in &batch.items {
             tally.take(&item.charge());
         }
         also(replies.len() - 1, &mut tally);
         let Some(after) = tally.record.as_ref().filter(|_| named && tally.changed) else { continue };
         let month = before.map(|slots| slots.month).filter(|month| month.label == after.slots.month.label);
-        let counted = Counted {
+        let counted = CountedBatch {
             sender: batch.sender,
             number: batch.number,
             over: revision,
@@ -173,27 +173,31 @@ pub(crate) fn count<'a>(
 }
 
 fn known(
-    names: &Batches,
-    last: Option<&Counted>,
-    slots: &ByPeriod<Spend>,
+    names: &CountedBatches,
+    last: Option<&CountedBatch>,
+    slots: &ByPeriod<WindowSpend>,
     revision: u64,
-    batch: &Batch,
-) -> Option<Reply> {
+    batch: &ChargeBatch,
+) -> Option<BatchReply> {
     match last {
         Some(last) if last.number == batch.number => Some(match before(last, slots, &batch.items) {
-            Some(before) => Reply::Counted { revision, before: Some(before) },
-            None => Reply::Forgotten,
+            Some(before) => BatchReply::Counted { revision, before: Some(before) },
+            None => BatchReply::Forgotten,
         }),
         // An old copy. Its sender has the result, or no longer waits for it.
-        Some(last) if last.number > batch.number => Some(Reply::Forgotten),
-        None if batch.since < names.forgotten => Some(Reply::Forgotten),
+        Some(last) if last.number > batch.number => Some(BatchReply::Forgotten),
+        None if batch.since < names.forgotten => Some(BatchReply::Forgotten),
         _ => None,
     }
 }
 
 /// The spend before a batch, from the spend now: later charges added the same tokens to every slot. `None` if a window has ended
 /// since.
-fn before(last: &Counted, slots: &ByPeriod<Spend>, items: &[Item]) -> Option<ByPeriod<Spend>> {
+fn before(
+    last: &CountedBatch,
+    slots: &ByPeriod<WindowSpend>,
+    items: &[PendingCharge],
+) -> Option<ByPeriod<WindowSpend>> {
     if items.is_empty() {
         return Some(*slots);
     }
@@ -201,12 +205,12 @@ fn before(last: &Counted, slots: &ByPeriod<Spend>, items: &[Item]) -> Option<ByP
         return None;
     }
     let since = slots.month.spent.checked_sub(last.before)?;
-    let earlier = |slot: Spend| Some(Spend { spent: slot.spent.checked_sub(since)?, ..slot });
+    let earlier = |slot: WindowSpend| Some(WindowSpend { spent: slot.spent.checked_sub(since)?, ..slot });
     Some(ByPeriod { day: earlier(slots.day)?, week: earlier(slots.week)?, month: earlier(slots.month)? })
 }
 
 /// Removes the names of old batches, and remembers how far they reached.
-fn forget(names: &mut Batches, now: Timestamp) {
+fn forget(names: &mut CountedBatches, now: Timestamp) {
     let oldest = now.as_second() - NAMED_S;
     if names.last.len() > NAMED_MAX {
         names.last.sort_by_key(|last| std::cmp::Reverse(last.over));

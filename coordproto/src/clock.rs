@@ -15,31 +15,31 @@ pub const FAR: Duration = Duration::from_secs(2 * 3600);
 
 /// The times that a clock may show at one instant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Span {
+pub struct ClockRange {
     earliest: Timestamp,
     latest: Timestamp,
 }
 
-impl Span {
+impl ClockRange {
     /// A clock between two times.
-    pub fn new(earliest: Timestamp, latest: Timestamp) -> Span {
-        Span { earliest, latest }
+    pub fn new(earliest: Timestamp, latest: Timestamp) -> ClockRange {
+        ClockRange { earliest, latest }
     }
 
     /// A clock whose time is known.
-    pub fn at(time: Timestamp) -> Span {
-        Span::new(time, time)
+    pub fn at(time: Timestamp) -> ClockRange {
+        ClockRange::new(time, time)
     }
 
     /// How far it is certainly ahead of another clock. Negative if it is behind.
-    pub fn ahead_of(self, other: Span) -> SignedDuration {
+    pub fn ahead_of(self, other: ClockRange) -> SignedDuration {
         let least = self.earliest.duration_since(other.latest);
         let most = self.latest.duration_since(other.earliest);
         SignedDuration::ZERO.max(least).min(most)
     }
 
     /// Whether the two clocks may be at most this far apart.
-    pub fn is_within(self, most: Duration, other: Span) -> bool {
+    pub fn is_within(self, most: Duration, other: ClockRange) -> bool {
         self.ahead_of(other).unsigned_abs() <= most
     }
 
@@ -51,23 +51,25 @@ impl Span {
 
 /// A node's clock and those of the members, at one instant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Offsets {
+pub struct ClockOffsets {
     own: Timestamp,
     /// The earliest first.
-    members: Vec<(Span, String)>,
+    members: Vec<(ClockRange, String)>,
 }
 
-impl Offsets {
+impl ClockOffsets {
     /// The node's own time, and the clock of each member that it has heard.
-    pub fn new(own: Timestamp, members: impl IntoIterator<Item = (Span, String)>) -> Offsets {
+    pub fn new(own: Timestamp, members: impl IntoIterator<Item = (ClockRange, String)>) -> ClockOffsets {
         let mut members = Vec::from_iter(members);
         members.sort_unstable();
-        Offsets { own, members }
+        ClockOffsets { own, members }
     }
 
     /// The members' median. Of two it is the earlier one, because only a clock that is ahead destroys records.
-    fn median(&self) -> Span {
-        self.members.get(self.members.len().saturating_sub(1) / 2).map_or_else(|| Span::at(self.own), |(span, _)| *span)
+    fn median(&self) -> ClockRange {
+        self.members
+            .get(self.members.len().saturating_sub(1) / 2)
+            .map_or_else(|| ClockRange::at(self.own), |(span, _)| *span)
     }
 
     /// Whether two members agree on the median, so that one wrong host cannot explain it.
@@ -82,7 +84,7 @@ impl Offsets {
 
     /// The largest offset between the node and a member. It is positive if the node is ahead.
     pub fn largest(&self) -> Option<SignedDuration> {
-        self.members.iter().map(|(span, _)| Span::at(self.own).ahead_of(*span)).max_by_key(|ahead| ahead.abs())
+        self.members.iter().map(|(span, _)| ClockRange::at(self.own).ahead_of(*span)).max_by_key(|ahead| ahead.abs())
     }
 
     /// Whether some member's clock differs from the node's by more than this.
@@ -92,7 +94,7 @@ impl Offsets {
 
     /// The clocks to correct, with their offsets from the median. `None` names the node's own.
     pub fn wrong(&self) -> Vec<(Option<&str>, SignedDuration)> {
-        let own = (None, Span::at(self.own).ahead_of(self.median()));
+        let own = (None, ClockRange::at(self.own).ahead_of(self.median()));
         let all = || self.members().map(|(name, ahead)| (Some(name), ahead)).chain([own]);
         let wrong: Vec<_> = all().filter(|(_, ahead)| ahead.unsigned_abs() > MARGIN).collect();
         if wrong.is_empty() && self.exceed(MARGIN) {
@@ -104,12 +106,12 @@ impl Offsets {
 
     /// The time to decide by: the node's own, unless the members contradict it. A single member can only set it back.
     pub fn fleet_time(&self) -> Timestamp {
-        let ahead = Span::at(self.own).ahead_of(self.median());
+        let ahead = ClockRange::at(self.own).ahead_of(self.median());
         let is_wrong = ahead.unsigned_abs() > TOLERATED && (ahead.is_positive() || self.is_confirmed());
         if is_wrong { self.own - ahead } else { self.own }
     }
 
-    /// Whether the node's clock is further than [`FAR`] from [`Offsets::fleet_time`].
+    /// Whether the node's clock is further than [`FAR`] from [`ClockOffsets::fleet_time`].
     pub fn is_far_off(&self) -> bool {
         self.own.duration_since(self.fleet_time()).unsigned_abs() > FAR
     }
@@ -139,8 +141,8 @@ mod tests {
             (2000, &[0, 0, 0], "own", 2000),
             (300, &[300, 0, -400], "2", 300),
         ] {
-            let spans = members.iter().enumerate().map(|(name, ms)| (Span::at(at(*ms)), name.to_string()));
-            let offsets = Offsets::new(at(own), spans);
+            let spans = members.iter().enumerate().map(|(name, ms)| (ClockRange::at(at(*ms)), name.to_string()));
+            let offsets = ClockOffsets::new(at(own), spans);
             let named: Vec<_> = offsets.wrong().into_iter().map(|(name, _)| name.unwrap_or("own")).collect();
             assert_eq!((&*named.join(" "), offsets.fleet_time()), (wrong, at(time)), "{own} {members:?}");
             assert_eq!(offsets.is_far_off(), own.abs() == DAY);
@@ -149,7 +151,7 @@ mod tests {
 
     #[test]
     fn slow_reply_shows_only_the_certain_part_of_an_offset() {
-        let slow = Span::new(at(1000), at(9000));
-        assert_eq!([0, 5000, 9500].map(|ms| slow.ahead_of(Span::at(at(ms))).as_millis()), [1000, 0, -500]);
+        let slow = ClockRange::new(at(1000), at(9000));
+        assert_eq!([0, 5000, 9500].map(|ms| slow.ahead_of(ClockRange::at(at(ms))).as_millis()), [1000, 0, -500]);
     }
 }

@@ -15,30 +15,30 @@ pub use filter::log_filter;
 pub use json::json_text;
 pub use json_values::{JSON_VALUES_MAX, has_too_many_json_values, json_values};
 pub use number::{bytes, count, size};
-pub use text::{Unreadable, secret, text, trimmed, trimmed_if_one_line, value};
+pub use text::{UnreadableText, secret, text, trimmed, trimmed_if_one_line, value};
 
 /// Why a text is no duration, count, size or log filter, and how to write it. Of a number, it quotes only digits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{rule}")]
 #[non_exhaustive]
-pub struct Invalid {
+pub struct InvalidInput {
     /// The cause and the mend.
     pub rule: String,
     /// Whether the text has two readings, as `500.000` has.
     pub ambiguous: bool,
 }
 
-impl Invalid {
-    fn new(rule: impl Into<String>) -> Invalid {
-        Invalid { rule: rule.into(), ambiguous: false }
+impl InvalidInput {
+    fn new(rule: impl Into<String>) -> InvalidInput {
+        InvalidInput { rule: rule.into(), ambiguous: false }
     }
 
     /// The question for a mark that separates either thousands or a fraction.
-    fn ask(whole: &str, mark: char, rest: &str) -> Invalid {
+    fn ask(whole: &str, mark: char, rest: &str) -> InvalidInput {
         let fraction = format!("{whole}.{rest}");
         let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
         let rule = format!("{whole}{mark}{rest} is ambiguous: is it {whole}{rest} or {fraction}? Write one of these");
-        Invalid { rule, ambiguous: true }
+        InvalidInput { rule, ambiguous: true }
     }
 }
 

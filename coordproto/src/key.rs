@@ -156,8 +156,8 @@ impl KeyPrefix {
     }
 
     /// The same filter below this prefix.
-    pub fn filter(&self, filter: &Filter) -> Filter {
-        Filter([&*self.0, filter.as_str()].concat().into())
+    pub fn filter(&self, filter: &KeyFilter) -> KeyFilter {
+        KeyFilter([&*self.0, filter.as_str()].concat().into())
     }
 
     /// The resource of the same name below this prefix.
@@ -183,26 +183,26 @@ fn is_prefix_kind(segment: &str) -> bool {
 
 /// The first segment of a name, which selects one kind of record: `seat`, `node`, `worker`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Class(Box<str>);
+pub struct KeyClass(Box<str>);
 
-impl Class {
+impl KeyClass {
     /// The class of the seats' leases.
-    pub fn seat() -> Class {
-        Class("seat".into())
+    pub fn seat() -> KeyClass {
+        KeyClass("seat".into())
     }
 
     /// The class of the nodes' presence leases.
-    pub fn node() -> Class {
-        Class("node".into())
+    pub fn node() -> KeyClass {
+        KeyClass("node".into())
     }
 
     /// Checks that a class can address keys.
     ///
     /// # Errors
     /// An empty class, one that needs an escape, or one too long for a key. No class matches all classes.
-    pub fn parse(class: &str) -> Result<Class, BadArgument> {
-        Class::check(class)?;
-        Ok(Class(class.into()))
+    pub fn parse(class: &str) -> Result<KeyClass, BadArgument> {
+        KeyClass::check(class)?;
+        Ok(KeyClass(class.into()))
     }
 
     fn check(class: &str) -> Result<(), BadArgument> {
@@ -234,12 +234,12 @@ impl Class {
     }
 
     /// The filter that selects the class's keys.
-    pub fn filter(&self) -> Filter {
-        Filter(format!("{}.>", self.0).into())
+    pub fn filter(&self) -> KeyFilter {
+        KeyFilter(format!("{}.>", self.0).into())
     }
 }
 
-impl fmt::Display for Class {
+impl fmt::Display for KeyClass {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -247,32 +247,32 @@ impl fmt::Display for Class {
 
 /// Selects the keys of a bucket for a listing or a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Filter(Box<str>);
+pub struct KeyFilter(Box<str>);
 
-impl Filter {
+impl KeyFilter {
     /// Every key of a bucket, for a bucket with one kind of record.
-    pub fn every() -> Filter {
-        Filter(">".into())
+    pub fn every() -> KeyFilter {
+        KeyFilter(">".into())
     }
 
     /// The keys that have one segment.
-    pub fn one_segment() -> Filter {
-        Filter("*".into())
+    pub fn one_segment() -> KeyFilter {
+        KeyFilter("*".into())
     }
 
     /// Only this key.
-    pub fn only(key: &Key) -> Filter {
-        Filter(key.as_str().into())
+    pub fn only(key: &Key) -> KeyFilter {
+        KeyFilter(key.as_str().into())
     }
 
     /// The keys that have all segments of this one, and more.
-    pub fn below(key: &Key) -> Filter {
-        Filter(format!("{}.>", key.as_str()).into())
+    pub fn below(key: &Key) -> KeyFilter {
+        KeyFilter(format!("{}.>", key.as_str()).into())
     }
 
     /// The keys of a class with any one segment between the class and `last`.
-    pub(crate) fn around(class: &str, last: &Key) -> Filter {
-        Filter(format!("{class}.*.{last}").into())
+    pub fn around(class: &str, last: &Key) -> KeyFilter {
+        KeyFilter(format!("{class}.*.{last}").into())
     }
 
     /// The filter as a subject below the bucket's prefix: `seat.>`.
@@ -298,7 +298,7 @@ impl Filter {
     }
 }
 
-impl fmt::Display for Filter {
+impl fmt::Display for KeyFilter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
     }
@@ -329,7 +329,7 @@ impl Resource {
         let Some((class, rest)) = name.split_once(':') else {
             return Err(BadArgument::new("resource", shortened(name), rule));
         };
-        if let Err(error) = Class::check(class) {
+        if let Err(error) = KeyClass::check(class) {
             return Err(BadArgument::new("resource", shortened(name), format!("{rule}, and {}", error.rule)));
         }
         // The second form is never shorter, so only an empty part leads to it.
@@ -557,8 +557,10 @@ mod tests {
             assert!(key.has_prefix() && key.as_str().starts_with("=group.orders.seat.a"));
             assert_eq!(prefix.resource_at(&key).unwrap().name(), name);
             assert!(Resource::from_key(&key).is_err() && KeyPrefix::group("order").unwrap().resource_at(&key).is_err());
-            assert!(prefix.filter(&Class::seat().filter()).selects(key.as_str()));
-            assert!(!Class::seat().filter().selects(key.as_str()) && !Filter::one_segment().selects(key.as_str()));
+            assert!(prefix.filter(&KeyClass::seat().filter()).selects(key.as_str()));
+            assert!(
+                !KeyClass::seat().filter().selects(key.as_str()) && !KeyFilter::one_segment().selects(key.as_str())
+            );
         }
         assert!(Key::parse("seat.=group").is_err());
         let org = Key::parse("org").unwrap();
@@ -583,22 +585,22 @@ mod tests {
 
     #[test]
     fn a_class_selects_its_own_keys_only() {
-        let filter = Class::seat().filter();
+        let filter = KeyClass::seat().filter();
         assert!(filter.selects("seat.a"));
         assert!(filter.selects("seat.a.b"));
         assert!(!filter.selects("seat"));
         assert!(!filter.selects("seat."));
         assert!(!filter.selects("seats.a"));
-        let only = Filter::only(&Key::parse("seat.a").unwrap());
+        let only = KeyFilter::only(&Key::parse("seat.a").unwrap());
         assert!(only.selects("seat.a") && !only.selects("seat.a.b") && !only.selects("seat"));
-        assert!(Class::parse("").is_err());
-        assert!(Class::parse("*").is_err());
-        assert!(Class::parse(">").is_err());
-        assert!(Class::parse("a.b").is_err());
+        assert!(KeyClass::parse("").is_err());
+        assert!(KeyClass::parse("*").is_err());
+        assert!(KeyClass::parse(">").is_err());
+        assert!(KeyClass::parse("a.b").is_err());
         let most = KEY_BYTES_MAX - 2;
         assert!(Resource::parse(&format!("{}:x", "a".repeat(most))).is_ok());
-        assert!(Class::parse(&"a".repeat(most)).is_ok(), "every resource's class is one");
-        assert!(Class::parse(&"a".repeat(most + 1)).is_err());
+        assert!(KeyClass::parse(&"a".repeat(most)).is_ok(), "every resource's class is one");
+        assert!(KeyClass::parse(&"a".repeat(most + 1)).is_err());
     }
 
     proptest! {

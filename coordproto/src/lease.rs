@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::answer::BadArgument;
 use crate::key::Resource;
 use crate::record::check_depth;
-use crate::record::lease::{LeaseRecord, Under};
+use crate::record::lease::{BoundPresence, LeaseRecord};
 use crate::slot::DUTY_TTL_MAX;
 
 /// The shortest TTL that outlasts an election. A third of it passes before a renewal is due, and an election takes up
@@ -93,7 +93,7 @@ pub struct KnownVersion {
 
 /// What ends a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expiry {
+pub enum LeaseExpiry {
     /// The bucket's age ends it.
     ByAge(Duration),
     /// Its own deadline ends it. The bucket's age only cleans up.
@@ -107,18 +107,18 @@ impl LeaseRecord {
     }
 
     /// Whether only the broker's clock can tell if this record has expired.
-    pub fn needs_clock(&self, expiry: Expiry) -> bool {
+    pub fn needs_clock(&self, expiry: LeaseExpiry) -> bool {
         match expiry {
-            Expiry::ByDeadline => true,
-            Expiry::ByAge(age) => self.ttl() < age,
+            LeaseExpiry::ByDeadline => true,
+            LeaseExpiry::ByAge(age) => self.ttl() < age,
         }
     }
 
     /// The instant on the broker's clock at which it ends without a renewal.
-    pub fn deadline(&self, written: Timestamp, expiry: Expiry) -> Timestamp {
+    pub fn deadline(&self, written: Timestamp, expiry: LeaseExpiry) -> Timestamp {
         let ttl = match expiry {
-            Expiry::ByDeadline => self.ttl(),
-            Expiry::ByAge(age) => self.ttl().min(age),
+            LeaseExpiry::ByDeadline => self.ttl(),
+            LeaseExpiry::ByAge(age) => self.ttl().min(age),
         };
         written
             .saturating_add(jiff::SignedDuration::try_from(ttl).unwrap_or(jiff::SignedDuration::MAX))
@@ -126,7 +126,7 @@ impl LeaseRecord {
     }
 
     /// Whether it is live at `now` on the broker's clock. A released record never is.
-    pub fn is_live(&self, written: Timestamp, expiry: Expiry, now: Timestamp) -> bool {
+    pub fn is_live(&self, written: Timestamp, expiry: LeaseExpiry, now: Timestamp) -> bool {
         self.owner.is_some() && (!self.needs_clock(expiry) || now < self.deadline(written, expiry))
     }
 
@@ -167,7 +167,7 @@ pub fn split_bar(owner: &str) -> (&str, bool) {
 /// What a version of a presence's key says about a seat that is bound to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Bond {
+pub enum BindingState {
     /// The version is stale, and proves nothing. The seat counts as held, as it does if the key has no version.
     Unproved,
     /// The seat is held.
@@ -179,21 +179,21 @@ pub enum Bond {
     Ended,
 }
 
-impl Under {
+impl BoundPresence {
     /// Judges a seat of `owner` by a version of its presence's key. A removal marker has no record.
-    pub fn judge(&self, owner: &str, revision: u64, record: Option<&LeaseRecord>, is_live: bool) -> Bond {
+    pub fn judge(&self, owner: &str, revision: u64, record: Option<&LeaseRecord>, is_live: bool) -> BindingState {
         match record.is_some_and(|record| record.is_tenure(owner, self.epoch)) {
-            _ if revision < self.since => Bond::Unproved,
-            true if is_live => Bond::Held,
-            true => Bond::Expired,
-            false => Bond::Ended,
+            _ if revision < self.since => BindingState::Unproved,
+            true if is_live => BindingState::Held,
+            true => BindingState::Expired,
+            false => BindingState::Ended,
         }
     }
 }
 
 /// What a claim does about the record it found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step<'a> {
+pub enum ClaimStep<'a> {
     /// The resource is free: begin a new tenure.
     Win,
     /// The claimer already holds it: write it again with a new deadline.
@@ -211,14 +211,14 @@ pub enum Step<'a> {
 }
 
 /// The next step of a claim by `owner`, given the `record` that it found and whether that is `live`.
-pub fn step<'a>(record: Option<&'a LeaseRecord>, live: bool, owner: &str) -> Step<'a> {
+pub fn step<'a>(record: Option<&'a LeaseRecord>, live: bool, owner: &str) -> ClaimStep<'a> {
     match record {
         Some(LeaseRecord { owner: Some(by), epoch, .. }) if live => match epoch {
-            _ if by != owner => Step::Refuse { by, epoch: *epoch },
-            Some(epoch) => Step::Extend { epoch: *epoch },
-            None => Step::Win,
+            _ if by != owner => ClaimStep::Refuse { by, epoch: *epoch },
+            Some(epoch) => ClaimStep::Extend { epoch: *epoch },
+            None => ClaimStep::Win,
         },
-        _ => Step::Win,
+        _ => ClaimStep::Win,
     }
 }
 
@@ -255,15 +255,15 @@ mod tests {
         let peers_claim = record(Some("peer"), None);
         let released = record(None, Some(4));
         for (found, live, want) in [
-            (None, false, Step::Win),
-            (Some(&released), false, Step::Win),
-            (Some(&mine), true, Step::Extend { epoch: 4 }),
-            (Some(&mine), false, Step::Win),
-            (Some(&in_flight), true, Step::Win),
-            (Some(&in_flight), false, Step::Win),
-            (Some(&peers), true, Step::Refuse { by: "peer", epoch: Some(4) }),
-            (Some(&peers), false, Step::Win),
-            (Some(&peers_claim), true, Step::Refuse { by: "peer", epoch: None }),
+            (None, false, ClaimStep::Win),
+            (Some(&released), false, ClaimStep::Win),
+            (Some(&mine), true, ClaimStep::Extend { epoch: 4 }),
+            (Some(&mine), false, ClaimStep::Win),
+            (Some(&in_flight), true, ClaimStep::Win),
+            (Some(&in_flight), false, ClaimStep::Win),
+            (Some(&peers), true, ClaimStep::Refuse { by: "peer", epoch: Some(4) }),
+            (Some(&peers), false, ClaimStep::Win),
+            (Some(&peers_claim), true, ClaimStep::Refuse { by: "peer", epoch: None }),
         ] {
             assert_eq!(step(found, live, "me"), want, "{found:?} live={live}");
         }
@@ -272,24 +272,24 @@ mod tests {
     #[test]
     fn a_lease_at_the_full_age_needs_no_clock() {
         let full = record(Some("n"), Some(1));
-        assert!(!full.needs_clock(Expiry::ByAge(TTL)));
-        assert!(full.is_live(at(0), Expiry::ByAge(TTL), at(1_000_000)), "readable is held");
-        assert!(full.needs_clock(Expiry::ByAge(TTL * 2)));
-        assert!(full.needs_clock(Expiry::ByDeadline));
+        assert!(!full.needs_clock(LeaseExpiry::ByAge(TTL)));
+        assert!(full.is_live(at(0), LeaseExpiry::ByAge(TTL), at(1_000_000)), "readable is held");
+        assert!(full.needs_clock(LeaseExpiry::ByAge(TTL * 2)));
+        assert!(full.needs_clock(LeaseExpiry::ByDeadline));
     }
 
     #[test]
     fn a_deadline_is_the_brokers_timestamp_plus_the_ttl() {
         let duty = record(Some("n"), Some(1));
-        assert!(duty.is_live(at(100), Expiry::ByDeadline, at(144)));
-        assert!(!duty.is_live(at(100), Expiry::ByDeadline, at(145)), "the deadline itself is past");
+        assert!(duty.is_live(at(100), LeaseExpiry::ByDeadline, at(144)));
+        assert!(!duty.is_live(at(100), LeaseExpiry::ByDeadline, at(145)), "the deadline itself is past");
         assert!(
-            !record(None, Some(1)).is_live(at(100), Expiry::ByDeadline, at(100)),
+            !record(None, Some(1)).is_live(at(100), LeaseExpiry::ByDeadline, at(100)),
             "a released record is never live"
         );
         let longer = LeaseRecord { ttl_ms: u64::MAX, ..record(Some("n"), Some(1)) };
-        assert_eq!(longer.deadline(at(0), Expiry::ByDeadline), Timestamp::MAX);
-        assert_eq!(longer.deadline(at(0), Expiry::ByAge(TTL)), at(45), "the age ends it whatever it says");
+        assert_eq!(longer.deadline(at(0), LeaseExpiry::ByDeadline), Timestamp::MAX);
+        assert_eq!(longer.deadline(at(0), LeaseExpiry::ByAge(TTL)), at(45), "the age ends it whatever it says");
     }
 
     #[test]

@@ -1,12 +1,13 @@
 //! Certifies a listing: which keys to read again, and what proves the result.
 //!
-//! - [`Collected`] completes a scan with the leader's index, because a scan misses keys that are rewritten ahead of it.
-//! - [`prove`] checks a replica against a barrier. Live keys may still be missing: see [`Index::missing_from`].
+//! - [`CollectedRecords`] completes a scan with the leader's index, because a scan misses keys that are rewritten ahead of it.
+//! - [`prove`] checks a replica against a barrier. Live keys may still be missing: see [`KeyIndex::missing_from`].
 //! - [`FullScan`] needs no index.
-//! - [`Mirror`] needs only the changes since the last listing, and [`Habit`] says when it pays.
+//! - [`BucketMirror`] needs only the changes since the last listing, and [`ListingHistory`] says when it pays.
 //!
 //! Proofs: "How a listing works" in `docs/internals/listings.md`. Tests: `listing/tests.rs`.
 
+mod cursor;
 mod drained;
 mod habit;
 mod mirror;
@@ -18,14 +19,15 @@ use bytes::Bytes;
 use jiff::Timestamp;
 
 use crate::answer::Cause;
-use crate::api::Subjects;
-use crate::key::{Filter, Key};
+use crate::jetstream::IndexSubjects;
+use crate::key::{Key, KeyFilter};
+pub use cursor::PageCursor;
 pub use drained::{FullScan, goes_on, is_drained};
-pub use habit::{Habit, MIRROR_BYTES_MAX};
-pub use mirror::{Finding, Head, Mirror, Origin, Round, Tail};
-pub use pages::{PAGED_KEYS_MAX, Pages};
+pub use habit::{ListingHistory, MIRROR_BYTES_MAX};
+pub use mirror::{BucketMirror, MirrorProof, MirrorRound, StreamHead, StreamOrigin, StreamTail};
+pub use pages::{PAGED_KEYS_MAX, PagedIndex};
 
-/// The most keys on one page of the leader's index. A larger listing needs [`Pages`].
+/// The most keys on one page of the leader's index. A larger listing needs [`PagedIndex`].
 pub const KEYS_MAX: u64 = 100_000;
 
 /// Checks that an index page with `named` of `total` keys is complete, and so can certify a listing.
@@ -53,7 +55,7 @@ pub fn is_news(revision: u64, listed: Option<u64>, index_seq: u64) -> bool {
 
 /// One revision of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Version {
+pub struct KeyVersion {
     /// The revision: the sequence of the write in the bucket's stream.
     pub revision: u64,
     /// When the broker stored it, on the broker's clock.
@@ -75,8 +77,8 @@ pub struct StreamState {
 
 /// The leader's index of a filter: its keys, removal markers included, sorted and without duplicates.
 #[derive(Clone, Debug)]
-pub struct Index {
-    names: Names,
+pub struct KeyIndex {
+    names: IndexNames,
     /// The leader's last sequence.
     pub last_seq: u64,
     /// The broker's clock at the reply.
@@ -87,22 +89,22 @@ pub struct Index {
 
 /// A large index points into its reply instead of copying the names.
 #[derive(Clone, Debug)]
-enum Names {
+enum IndexNames {
     Keys(Vec<Key>),
     /// Subjects, and the length of the prefix before the key in each.
-    Subjects(Subjects, usize),
+    Subjects(IndexSubjects, usize),
 }
 
-impl Index {
+impl KeyIndex {
     /// An index of these keys.
-    pub fn of_keys(mut keys: Vec<Key>, stream: StreamState) -> Index {
+    pub fn of_keys(mut keys: Vec<Key>, stream: StreamState) -> KeyIndex {
         keys.sort_unstable();
         keys.dedup();
-        Index::of(Names::Keys(keys), stream)
+        KeyIndex::of(IndexNames::Keys(keys), stream)
     }
 
-    fn of(names: Names, StreamState { clock, last_seq, records }: StreamState) -> Index {
-        Index { names, last_seq, clock, records }
+    fn of(names: IndexNames, StreamState { clock, last_seq, records }: StreamState) -> KeyIndex {
+        KeyIndex { names, last_seq, clock, records }
     }
 
     /// The state of the whole stream.
@@ -111,7 +113,7 @@ impl Index {
     }
 
     /// An index of these subjects, each of which starts with `prefix`.
-    pub fn of_subjects(subjects: Subjects, prefix: &str, stream: StreamState) -> Index {
+    pub fn of_subjects(subjects: IndexSubjects, prefix: &str, stream: StreamState) -> KeyIndex {
         let mut before = None;
         let in_order = subjects.iter().all(|subject| {
             let later = before.is_none_or(|before| before < subject);
@@ -119,17 +121,17 @@ impl Index {
             later && subject.starts_with(prefix)
         });
         if in_order {
-            return Index::of(Names::Subjects(subjects, prefix.len()), stream);
+            return KeyIndex::of(IndexNames::Subjects(subjects, prefix.len()), stream);
         }
         let keys = subjects.iter().filter_map(|subject| Key::parse(subject.strip_prefix(prefix)?).ok());
-        Index::of_keys(keys.collect(), stream)
+        KeyIndex::of_keys(keys.collect(), stream)
     }
 
     /// How many names there are.
     pub fn len(&self) -> usize {
         match &self.names {
-            Names::Keys(keys) => keys.len(),
-            Names::Subjects(subjects, _) => subjects.len(),
+            IndexNames::Keys(keys) => keys.len(),
+            IndexNames::Subjects(subjects, _) => subjects.len(),
         }
     }
 
@@ -141,8 +143,8 @@ impl Index {
     /// The names as stored. A name that is not a valid key belongs to another writer's record.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         let (keys, subjects) = match &self.names {
-            Names::Keys(keys) => (Some(keys.iter().map(Key::as_str)), None),
-            Names::Subjects(subjects, prefix) => (None, Some(subjects.iter().map(|subject| &subject[*prefix..]))),
+            IndexNames::Keys(keys) => (Some(keys.iter().map(Key::as_str)), None),
+            IndexNames::Subjects(subjects, prefix) => (None, Some(subjects.iter().map(|subject| &subject[*prefix..]))),
         };
         keys.into_iter().flatten().chain(subjects.into_iter().flatten())
     }
@@ -167,7 +169,7 @@ impl Index {
     ///
     /// A key missing from one replica may be live: a member that catches up drops overwritten revisions before it receives the
     /// new ones.
-    pub fn missing_from(&self, copied: &[(Key, Version)]) -> Vec<Key> {
+    pub fn missing_from(&self, copied: &[(Key, KeyVersion)]) -> Vec<Key> {
         let mut copied: Vec<&str> = copied.iter().map(|(key, _)| key.as_str()).collect();
         copied.sort_unstable();
         let mut copied = copied.into_iter().peekable();
@@ -192,23 +194,23 @@ impl Index {
 
 /// What a scan has delivered, and the leader's replies about the other keys.
 #[derive(Debug, Default)]
-pub struct Collected {
-    delivered: Vec<(Key, Version)>,
+pub struct CollectedRecords {
+    delivered: Vec<(Key, KeyVersion)>,
     /// Whether `delivered` is sorted, with each key once at its newest revision.
     in_order: bool,
     /// The keys that were read again: a version, or the stream's last sequence when there was none.
-    read: BTreeMap<Key, Result<Version, u64>>,
+    read: BTreeMap<Key, Result<KeyVersion, u64>>,
 }
 
-impl Collected {
+impl CollectedRecords {
     /// The versions of replicas that are proved to be at the index's revision or later. Their markers are read again too,
     /// because a deposed leader can supply both the index and an old marker.
-    pub fn current(delivered: Vec<(Key, Version)>) -> Collected {
-        Collected { delivered, ..Collected::default() }
+    pub fn current(delivered: Vec<(Key, KeyVersion)>) -> CollectedRecords {
+        CollectedRecords { delivered, ..CollectedRecords::default() }
     }
 
     /// Adds a delivered revision. A revision older than the known one changes nothing.
-    pub fn take(&mut self, key: Key, version: Version) {
+    pub fn take(&mut self, key: Key, version: KeyVersion) {
         self.delivered.push((key, version));
         self.in_order = false;
     }
@@ -216,8 +218,9 @@ impl Collected {
     /// Sorts the delivered keys. Later steps sort on demand; call this early to use idle time.
     pub fn arrange(&mut self) {
         if !self.in_order {
-            let newest_first =
-                |(a, x): &(Key, Version), (b, y): &(Key, Version)| a.cmp(b).then_with(|| y.revision.cmp(&x.revision));
+            let newest_first = |(a, x): &(Key, KeyVersion), (b, y): &(Key, KeyVersion)| {
+                a.cmp(b).then_with(|| y.revision.cmp(&x.revision))
+            };
             self.delivered.sort_unstable_by(newest_first);
             self.delivered.dedup_by(|a, b| a.0 == b.0);
             self.in_order = true;
@@ -225,7 +228,7 @@ impl Collected {
     }
 
     /// The keys of the leader's `index` to read from the leader.
-    pub fn to_read(&mut self, index: &Index) -> Vec<Key> {
+    pub fn to_read(&mut self, index: &KeyIndex) -> Vec<Key> {
         self.arrange();
         let mut delivered = self.delivered.iter().peekable();
         let doubtful = index.names().filter(|name| {
@@ -236,11 +239,11 @@ impl Collected {
     }
 
     /// Adds the leader's reply about one key, and returns whether that settles it. A live version does, and so does a removal
-    /// later than the `index`. Any other removal may come from a deposed leader, and must be [proved](Collected::prove).
+    /// later than the `index`. Any other removal may come from a deposed leader, and must be [proved](CollectedRecords::prove).
     ///
     /// # Errors
     /// When the reply is older than what is known of the key.
-    pub fn settle(&mut self, key: &Key, answer: Option<Version>, index: &Index) -> Result<bool, Cause> {
+    pub fn settle(&mut self, key: &Key, answer: Option<KeyVersion>, index: &KeyIndex) -> Result<bool, Cause> {
         self.arrange();
         let known = self.delivered(key);
         match answer {
@@ -254,7 +257,7 @@ impl Collected {
     }
 
     /// Adds what a replica holds under a key. The replica is from the `index` or later, at stream sequence `seq`.
-    pub fn prove(&mut self, key: Key, held: Option<Version>, seq: u64) {
+    pub fn prove(&mut self, key: Key, held: Option<KeyVersion>, seq: u64) {
         self.arrange();
         let told = match held {
             // The delivered revision is newer still, and the key was removed by then.
@@ -273,9 +276,9 @@ impl Collected {
     /// The finished listing.
     ///
     /// A delivered key that the index omits was removed, unless its revision is later than the index.
-    pub fn finish(mut self, index: &Index) -> Finished {
+    pub fn finish(mut self, index: &KeyIndex) -> CertifiedListing {
         self.arrange();
-        let Collected { delivered: mut live, read, .. } = self;
+        let CollectedRecords { delivered: mut live, read, .. } = self;
         let mut names = index.names().peekable();
         live.retain(|(key, version)| {
             while names.next_if(|name| *name < key.as_str()).is_some() {}
@@ -294,15 +297,15 @@ impl Collected {
         if live.len() > before {
             live.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         }
-        Finished { live, gone }
+        CertifiedListing { live, gone }
     }
 }
 
 /// The result of a listing, with the removed keys that it read.
 #[derive(Debug)]
-pub struct Finished {
+pub struct CertifiedListing {
     /// The live keys, sorted and without duplicates.
-    pub live: Vec<(Key, Version)>,
+    pub live: Vec<(Key, KeyVersion)>,
     /// Removed keys that were read again. Changes up to the given revision are already known.
     pub gone: Vec<(Key, u64)>,
 }
@@ -311,11 +314,11 @@ pub struct Finished {
 /// barrier was acknowledged at `revision`.
 ///
 /// A member applies revisions in order, so the barrier's own revision is the proof. A live key may be missing:
-/// [`Index::missing_from`].
+/// [`KeyIndex::missing_from`].
 ///
 /// # Errors
 /// The barrier is missing or older: the member is behind or was cut off, or the barrier has expired.
-pub fn prove(copy: &[(Key, Version)], barrier: &Key, revision: u64) -> Result<(), Cause> {
+pub fn prove(copy: &[(Key, KeyVersion)], barrier: &Key, revision: u64) -> Result<(), Cause> {
     let answered = copy.iter().find(|(key, _)| key == barrier).map_or(0, |(_, version)| version.revision);
     if answered < revision {
         return Err(Cause::Stale { answered, known: revision });
@@ -324,7 +327,7 @@ pub fn prove(copy: &[(Key, Version)], barrier: &Key, revision: u64) -> Result<()
 }
 
 /// The live keys in proved replicas that `filter` selects, sorted, each at its newest revision.
-pub fn live(mut copies: Vec<(Key, Version)>, filter: &Filter) -> Vec<(Key, Version)> {
+pub fn live(mut copies: Vec<(Key, KeyVersion)>, filter: &KeyFilter) -> Vec<(Key, KeyVersion)> {
     let barrier = Key::barrier();
     copies.retain(|(key, _)| filter.selects(key.as_str()) && *key != barrier);
     // A barrier among the records is in every copy, and may have been overwritten or removed between two of them.

@@ -7,17 +7,28 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::company::Placement;
-
 #[cfg(test)]
 mod tests;
 
 /// The role of nodes that hold seats.
 pub const SEATS: &str = "seats";
 
+/// The nodes that may hold a seat. Every node may, by default.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = PlacementRule))]
+pub struct Placement {
+    /// The id of the only node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub node: Option<String>,
+    /// Labels that a node must have.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub labels: BTreeMap<String, String>,
+}
+
 /// A live node, as its presence describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Node {
+pub struct PlacementNode {
     /// What it does for the fleet.
     #[serde(default)]
     pub roles: BTreeSet<String>,
@@ -34,7 +45,7 @@ pub struct Node {
 
 /// Why a node may not hold a seat. The later ones are closer to a yes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
-pub enum Obstacle {
+pub enum PlacementObstacle {
     /// The node has other roles.
     #[error("it does not have the role `seats`")]
     NoSeats,
@@ -50,23 +61,23 @@ pub enum Obstacle {
 }
 
 /// What keeps a node from seats with this placement. `None`: it may hold them.
-pub fn obstacle(placement: &Placement, id: &str, node: &Node) -> Option<Obstacle> {
+pub fn obstacle(placement: &Placement, id: &str, node: &PlacementNode) -> Option<PlacementObstacle> {
     if !node.roles.contains(SEATS) {
-        return Some(Obstacle::NoSeats);
+        return Some(PlacementObstacle::NoSeats);
     }
     if let Some(pinned) = placement.node.as_ref().filter(|pinned| *pinned != id) {
-        return Some(Obstacle::Pinned(pinned.clone()));
+        return Some(PlacementObstacle::Pinned(pinned.clone()));
     }
     let lacking = placement.labels.iter().find(|(name, value)| node.labels.get(*name) != Some(*value));
     if let Some((name, value)) = lacking {
-        return Some(Obstacle::Label(name.clone(), value.clone()));
+        return Some(PlacementObstacle::Label(name.clone(), value.clone()));
     }
-    node.withdrawn.then_some(Obstacle::Withdrawn)
+    node.withdrawn.then_some(PlacementObstacle::Withdrawn)
 }
 
 /// What a node holds before some seats are shared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct NodeLoad {
     /// How many of those seats.
     pub held: usize,
     /// How many others, which stay with it.
@@ -76,7 +87,7 @@ pub struct Load {
 /// Shares `seats` so that the loads become as even as possible, and as few seats as possible move.
 ///
 /// The remainder goes to the nodes that already hold it, and then to the first ones.
-pub fn shares(seats: usize, loads: &[Load]) -> Vec<usize> {
+pub fn shares(seats: usize, loads: &[NodeLoad]) -> Vec<usize> {
     let needed_for = |level: usize| loads.iter().map(|load| level.saturating_sub(load.other)).sum::<usize>();
     let Some(least) = loads.iter().map(|load| load.other).min() else { return Vec::new() };
     // Finds the highest load to which the seats can raise every node.
@@ -103,7 +114,7 @@ pub fn shares(seats: usize, loads: &[Load]) -> Vec<usize> {
 /// The seats that no live node may hold, each with the reason.
 pub fn unplaceable<'a>(
     seats: impl IntoIterator<Item = (&'a str, &'a Placement)>,
-    nodes: &BTreeMap<String, Node>,
+    nodes: &BTreeMap<String, PlacementNode>,
 ) -> impl Iterator<Item = (&'a str, String)> {
     let mut groups: BTreeMap<&Placement, Vec<&str>> = BTreeMap::new();
     for (seat, placement) in seats {
@@ -119,7 +130,7 @@ pub fn unplaceable<'a>(
     found.into_iter()
 }
 
-fn why_unplaceable(placement: &Placement, nodes: &BTreeMap<String, Node>) -> String {
+fn why_unplaceable(placement: &Placement, nodes: &BTreeMap<String, PlacementNode>) -> String {
     if let Some(pinned) = placement.node.as_ref().filter(|pinned| !nodes.contains_key(*pinned)) {
         return format!("the seat is pinned to {pinned}, which is not live");
     }

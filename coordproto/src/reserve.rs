@@ -14,11 +14,11 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use self::order::{Order, Replied, count};
+pub use self::order::{BudgetWrite, BudgetWriteReply, count};
 use crate::answer::{BadArgument, Cause};
-use crate::batch::Item;
+use crate::batch::PendingCharge;
 use crate::record::budget::BudgetRecord;
-use crate::tally::{self, Ceilings, Refusal, Tally, Usage, Used};
+use crate::tally::{self, CeilingRefusal, Ceilings, RecordTally, Usage, WindowUsage};
 use crate::window::{Period, Windows};
 
 /// The most tokens of a reservation, and of a charge over HTTP. No ceiling could be raised above a much larger count.
@@ -47,24 +47,24 @@ pub fn check_tokens(tokens: u64) -> Result<(), BadArgument> {
 /// Tokens that are held until a deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Hold {
+pub struct TokenHold {
     /// How many.
     pub tokens: u64,
     /// From this time on they count as spent, unless the hold is renewed.
     pub due: Timestamp,
 }
 
-impl Hold {
+impl TokenHold {
     /// A hold that was taken earlier.
-    pub fn stored(tokens: u64, due: Timestamp) -> Hold {
-        Hold { tokens, due }
+    pub fn stored(tokens: u64, due: Timestamp) -> TokenHold {
+        TokenHold { tokens, due }
     }
 
     /// A hold that lasts `ttl`, and up to 30 s longer.
     ///
     /// # Errors
     /// Too many tokens, or a TTL below a second or above [`TTL_MAX`].
-    pub fn new(tokens: u64, ttl: Duration, now: Timestamp) -> Result<Hold, BadArgument> {
+    pub fn new(tokens: u64, ttl: Duration, now: Timestamp) -> Result<TokenHold, BadArgument> {
         check_tokens(tokens)?;
         if !(Duration::from_secs(1)..=TTL_MAX).contains(&ttl) {
             let rule = format!("from 1000 to {} ms", TTL_MAX.as_millis());
@@ -72,16 +72,16 @@ impl Hold {
         }
         let ends = now.saturating_add(ttl).unwrap_or(Timestamp::MAX).as_second();
         let due = Timestamp::from_second((ends.div_euclid(DUE_EVERY) + 1) * DUE_EVERY).unwrap_or(Timestamp::MAX);
-        Ok(Hold { tokens, due })
+        Ok(TokenHold { tokens, due })
     }
 }
 
 /// Takes, renews or settles a hold. Only a renewal may reach a record more than once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Step {
-    hold: Hold,
+pub struct HoldChange {
+    hold: TokenHold,
     action: HoldAction,
-    item: Item,
+    item: PendingCharge,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,30 +92,30 @@ enum HoldAction {
     Settle,
 }
 
-impl Step {
+impl HoldChange {
     /// Takes the hold if it fits beside what is spent and reserved.
-    pub fn take(hold: Hold, windows: &Windows, ceilings: Ceilings, now: Timestamp) -> Step {
-        let item = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
-        Step { hold, action: HoldAction::Take, item }
+    pub fn take(hold: TokenHold, windows: &Windows, ceilings: Ceilings, now: Timestamp) -> HoldChange {
+        let item = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
+        HoldChange { hold, action: HoldAction::Take, item }
     }
 
     /// Lets a hold last at least `until`, with all others of its first deadline. One that has ended stays so.
-    pub fn renew(hold: Hold, until: Timestamp, windows: &Windows, now: Timestamp) -> Step {
-        let item = Item { tokens: 0, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
-        Step { hold, action: HoldAction::RenewUntil(until), item }
+    pub fn renew(hold: TokenHold, until: Timestamp, windows: &Windows, now: Timestamp) -> HoldChange {
+        let item = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
+        HoldChange { hold, action: HoldAction::RenewUntil(until), item }
     }
 
     /// Ends a hold that was taken, and counts the real `tokens`.
-    pub fn settle(hold: Hold, tokens: u64, windows: &Windows, now: Timestamp) -> Step {
-        let item = Item { tokens, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
-        Step { hold, action: HoldAction::Settle, item }
+    pub fn settle(hold: TokenHold, tokens: u64, windows: &Windows, now: Timestamp) -> HoldChange {
+        let item = PendingCharge { tokens, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
+        HoldChange { hold, action: HoldAction::Settle, item }
     }
 }
 
 /// The window to name for refused `tokens`: of those too spent for them the last to end, or else the one with the least room.
-pub fn tightest(usage: &Usage, ceilings: &Ceilings, tokens: u64) -> Option<Refusal> {
+pub fn tightest(usage: &Usage, ceilings: &Ceilings, tokens: u64) -> Option<CeilingRefusal> {
     let capped = Period::ALL.into_iter().filter_map(|period| {
-        Some(Refusal { window: usage[period].window, used: usage[period].spent, limit: ceilings.of(period)? })
+        Some(CeilingRefusal { window: usage[period].window, used: usage[period].spent, limit: ceilings.of(period)? })
     });
     capped.max_by_key(|one| {
         let room = one.limit.get().saturating_sub(one.used);
@@ -124,7 +124,7 @@ pub fn tightest(usage: &Usage, ceilings: &Ceilings, tokens: u64) -> Option<Refus
 }
 
 /// Of the windows without room for a single token, the last to end.
-pub fn spent_window(usage: &Usage, ceilings: &Ceilings) -> Option<Refusal> {
+pub fn spent_window(usage: &Usage, ceilings: &Ceilings) -> Option<CeilingRefusal> {
     tightest(usage, ceilings, 1).filter(|window| window.used >= window.limit.get())
 }
 
@@ -133,19 +133,19 @@ pub fn spent_window(usage: &Usage, ceilings: &Ceilings) -> Option<Refusal> {
 /// # Errors
 /// Reservations that do not decode.
 pub fn used(record: Option<&BudgetRecord>, windows: &Windows, now: Timestamp) -> Result<Usage, Cause> {
-    let mut open = Open::of(record)?;
+    let mut open = OpenHolds::of(record)?;
     let mut record = record.map(Cow::Borrowed);
     open.expire(&mut record, windows, now);
     Ok(with_reserved(tally::used(record.as_deref(), windows), open.total()))
 }
 
 fn with_reserved(usage: Usage, reserved: u64) -> Usage {
-    Usage::from_fn(|period| Used { reserved, ..usage[period] })
+    Usage::from_fn(|period| WindowUsage { reserved, ..usage[period] })
 }
 
 /// The reservations of a record.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
-struct Open {
+struct OpenHolds {
     /// The held tokens, by their first deadline.
     due: BTreeMap<Timestamp, u64>,
     /// The later deadlines of the sums that were renewed.
@@ -156,10 +156,11 @@ struct Open {
     refused: Vec<(u64, u64, Vec<usize>)>,
 }
 
-impl Open {
-    fn of(record: Option<&BudgetRecord>) -> Result<Open, Cause> {
+impl OpenHolds {
+    fn of(record: Option<&BudgetRecord>) -> Result<OpenHolds, Cause> {
         let field = record.and_then(|record| record.newer.get(FIELD));
-        field.map_or_else(|| Ok(Open::default()), |field| Open::deserialize(field).map_err(Cause::undecodable))
+        field
+            .map_or_else(|| Ok(OpenHolds::default()), |field| OpenHolds::deserialize(field).map_err(Cause::undecodable))
     }
 
     fn store(mut self, record: &mut BudgetRecord) {
@@ -167,7 +168,7 @@ impl Open {
         self.refused.retain(|(sender, number, _)| named.iter().any(|it| (it.sender, it.number) == (*sender, *number)));
         self.due.retain(|_, tokens| *tokens > 0);
         self.renewed.retain(|first, _| self.due.contains_key(first));
-        if self == Open::default() {
+        if self == OpenHolds::default() {
             record.newer.remove(FIELD);
         } else {
             record.newer.insert(FIELD.to_owned(), serde_json::to_value(self).expect("numbers and texts"));
@@ -196,7 +197,7 @@ impl Open {
     }
 
     /// Returns `false` for a hold without room. That is written too, so that no refusal rests on a stale record.
-    fn apply(&mut self, tally: &mut Tally, Step { hold, action, item }: &Step) -> bool {
+    fn apply(&mut self, tally: &mut RecordTally, HoldChange { hold, action, item }: &HoldChange) -> bool {
         let record = tally.rolled(&item.windows);
         match *action {
             HoldAction::Take => return self.take(record, *hold, item),
@@ -215,7 +216,7 @@ impl Open {
         true
     }
 
-    fn take(&mut self, record: &mut BudgetRecord, hold: Hold, item: &Item) -> bool {
+    fn take(&mut self, record: &mut BudgetRecord, hold: TokenHold, item: &PendingCharge) -> bool {
         let reserved = self.total();
         let (ceilings, now) = item.check.unwrap_or_default();
         let mut fits = true;

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Map;
 
 use crate::answer::BadArgument;
-use crate::record::budget::{Batches, BudgetRecord, Spend};
+use crate::record::budget::{BudgetRecord, CountedBatches, WindowSpend};
 use crate::window::{ByPeriod, Period, Window, Windows};
 
 /// A scope's ceilings in tokens. A period without one is uncapped, and its spend is counted too. A ceiling of 0 is refused,
@@ -62,7 +62,7 @@ impl Ceilings {
 
 /// Tokens to be counted.
 #[derive(Clone, Copy, Debug)]
-pub enum Charge<'a> {
+pub enum TokenCharge<'a> {
     /// A charge to be admitted or refused.
     Judged {
         /// How many; 0 writes nothing.
@@ -94,27 +94,27 @@ pub enum Charge<'a> {
 
 /// The answer to a charge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Charged {
+pub struct ChargeResult {
     /// Admitted or refused.
-    pub verdict: Verdict,
+    pub verdict: ChargeVerdict,
     /// The counters after the charge.
     pub usage: Usage,
 }
 
 /// The verdict on a charge. All of its tokens are counted in every case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ChargeVerdict {
     /// Every capped window had room.
     Admitted,
     /// At least one window had no room.
-    Refused(Refusal),
+    Refused(CeilingRefusal),
     /// A post-charge, which is never judged.
     Unjudged,
 }
 
 /// Why a call was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refusal {
+pub struct CeilingRefusal {
     /// The window without room. Of several, the one that ends last; of those that end together, the longest.
     pub window: Window,
     /// Tokens spent in it, the refused charge included.
@@ -124,11 +124,11 @@ pub struct Refusal {
 }
 
 /// The counters of a scope.
-pub type Usage = ByPeriod<Used>;
+pub type Usage = ByPeriod<WindowUsage>;
 
 /// One counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Used {
+pub struct WindowUsage {
     /// The window counted: the requested one, or a later one that the record has reached.
     pub window: Window,
     /// Tokens spent in it.
@@ -146,17 +146,17 @@ pub fn charge(
     ceilings: &Ceilings,
     tokens: u64,
     now: Timestamp,
-) -> (Option<BudgetRecord>, Charged) {
-    one(record, Charge::Judged { tokens, windows, ceilings, now })
+) -> (Option<BudgetRecord>, ChargeResult) {
+    one(record, TokenCharge::Judged { tokens, windows, ceilings, now })
 }
 
 /// Several charges in one write, judged in order. Returns the record to write, if any, and an answer for each. The result
 /// equals that of separate writes.
 pub fn charge_all<'a>(
     record: Option<&BudgetRecord>,
-    charges: impl IntoIterator<Item: Borrow<Charge<'a>>>,
-) -> (Option<BudgetRecord>, Vec<Charged>) {
-    let mut tally = Tally { record: record.cloned(), changed: false };
+    charges: impl IntoIterator<Item: Borrow<TokenCharge<'a>>>,
+) -> (Option<BudgetRecord>, Vec<ChargeResult>) {
+    let mut tally = RecordTally { record: record.cloned(), changed: false };
     let answers = charges.into_iter().map(|charge| tally.take(charge.borrow())).collect();
     (tally.into_written(), answers)
 }
@@ -169,7 +169,7 @@ pub fn refuse(
     windows: &Windows,
     ceilings: &Ceilings,
     now: Timestamp,
-) -> (Option<BudgetRecord>, Option<Refusal>) {
+) -> (Option<BudgetRecord>, Option<CeilingRefusal>) {
     // Without a record there is no spend, and a ceiling is never 0.
     let Some(record) = record else { return (None, None) };
     let full = ByPeriod::from_fn(|period| {
@@ -187,43 +187,43 @@ pub fn used(record: Option<&BudgetRecord>, windows: &Windows) -> Usage {
     ByPeriod::from_fn(|period| view(record, windows, period))
 }
 
-fn one(record: Option<&BudgetRecord>, charge: Charge<'_>) -> (Option<BudgetRecord>, Charged) {
-    let mut tally = Tally { record: record.cloned(), changed: false };
+fn one(record: Option<&BudgetRecord>, charge: TokenCharge<'_>) -> (Option<BudgetRecord>, ChargeResult) {
+    let mut tally = RecordTally { record: record.cloned(), changed: false };
     let charged = tally.take(&charge);
     (tally.into_written(), charged)
 }
 
 /// A record during a series of charges.
-pub(crate) struct Tally {
+pub(crate) struct RecordTally {
     pub(crate) record: Option<BudgetRecord>,
     pub(crate) changed: bool,
 }
 
-impl Tally {
-    pub(crate) fn take(&mut self, charge: &Charge<'_>) -> Charged {
+impl RecordTally {
+    pub(crate) fn take(&mut self, charge: &TokenCharge<'_>) -> ChargeResult {
         match *charge {
-            Charge::Judged { tokens, windows, ceilings, now } => {
+            TokenCharge::Judged { tokens, windows, ceilings, now } => {
                 let verdict = if tokens == 0 {
-                    Verdict::Admitted
+                    ChargeVerdict::Admitted
                 } else {
                     judge(self.rolled(windows), windows, ceilings, tokens, now)
                 };
-                Charged { verdict, usage: used(self.record.as_ref(), windows) }
+                ChargeResult { verdict, usage: used(self.record.as_ref(), windows) }
             }
-            Charge::Post { tokens, windows } => {
+            TokenCharge::Post { tokens, windows } => {
                 if tokens > 0 {
                     count(self.rolled(windows), tokens);
                 }
-                Charged { verdict: Verdict::Unjudged, usage: used(self.record.as_ref(), windows) }
+                ChargeResult { verdict: ChargeVerdict::Unjudged, usage: used(self.record.as_ref(), windows) }
             }
-            Charge::Refuse { windows, ceilings, now } => {
+            TokenCharge::Refuse { windows, ceilings, now } => {
                 let (stamped, refusal) = refuse(self.record.as_ref(), windows, ceilings, now);
                 if stamped.is_some() {
                     self.record = stamped;
                     self.changed = true;
                 }
-                let verdict = refusal.map_or(Verdict::Admitted, Verdict::Refused);
-                Charged { verdict, usage: used(self.record.as_ref(), windows) }
+                let verdict = refusal.map_or(ChargeVerdict::Admitted, ChargeVerdict::Refused);
+                ChargeResult { verdict, usage: used(self.record.as_ref(), windows) }
             }
         }
     }
@@ -232,8 +232,8 @@ impl Tally {
     pub(crate) fn rolled(&mut self, windows: &Windows) -> &mut BudgetRecord {
         self.changed = true;
         let record = self.record.get_or_insert_with(|| BudgetRecord {
-            slots: ByPeriod::from_fn(|period| Spend::none(windows[period].label)),
-            batches: Batches::default(),
+            slots: ByPeriod::from_fn(|period| WindowSpend::none(windows[period].label)),
+            batches: CountedBatches::default(),
             newer: Map::new(),
         });
         record.slots = ByPeriod::from_fn(|period| current(&record.slots[period], &windows[period]));
@@ -245,7 +245,13 @@ impl Tally {
     }
 }
 
-fn judge(record: &mut BudgetRecord, windows: &Windows, ceilings: &Ceilings, tokens: u64, now: Timestamp) -> Verdict {
+fn judge(
+    record: &mut BudgetRecord,
+    windows: &Windows,
+    ceilings: &Ceilings,
+    tokens: u64,
+    now: Timestamp,
+) -> ChargeVerdict {
     let full = ByPeriod::from_fn(|period| {
         let total = record.slots[period].spent.checked_add(tokens);
         ceilings.of(period).filter(|limit| total.is_none_or(|total| total > limit.get()))
@@ -253,12 +259,12 @@ fn judge(record: &mut BudgetRecord, windows: &Windows, ceilings: &Ceilings, toke
     count(record, tokens);
     stamp(record, &full, now);
     if let Some(refusal) = named(record, windows, &full) {
-        return Verdict::Refused(refusal);
+        return ChargeVerdict::Refused(refusal);
     }
     for period in Period::ALL {
         record.slots[period].refused_at = None;
     }
-    Verdict::Admitted
+    ChargeVerdict::Admitted
 }
 
 pub(crate) fn count(record: &mut BudgetRecord, tokens: u64) {
@@ -279,25 +285,25 @@ fn stamp(record: &mut BudgetRecord, full: &ByPeriod<Option<NonZeroU64>>, now: Ti
 }
 
 /// The refusal to report, among the windows in `full`.
-fn named(record: &BudgetRecord, windows: &Windows, full: &ByPeriod<Option<NonZeroU64>>) -> Option<Refusal> {
+fn named(record: &BudgetRecord, windows: &Windows, full: &ByPeriod<Option<NonZeroU64>>) -> Option<CeilingRefusal> {
     let refusal = |period: Period| {
         let used = view(Some(record), windows, period);
-        full[period].map(|limit| Refusal { window: used.window, used: used.spent, limit })
+        full[period].map(|limit| CeilingRefusal { window: used.window, used: used.spent, limit })
     };
-    let end = |refusal: &Refusal| (refusal.window.end, refusal.window.label.period());
+    let end = |refusal: &CeilingRefusal| (refusal.window.end, refusal.window.label.period());
     Period::ALL.into_iter().filter_map(refusal).max_by_key(end)
 }
 
 /// The slot as the caller's window sees it: unchanged, or empty if the slot is of an earlier window.
-pub(crate) fn current(slot: &Spend, window: &Window) -> Spend {
-    if slot.label < window.label { Spend::none(window.label) } else { *slot }
+pub(crate) fn current(slot: &WindowSpend, window: &Window) -> WindowSpend {
+    if slot.label < window.label { WindowSpend::none(window.label) } else { *slot }
 }
 
-fn view(record: Option<&BudgetRecord>, windows: &Windows, period: Period) -> Used {
+fn view(record: Option<&BudgetRecord>, windows: &Windows, period: Period) -> WindowUsage {
     let asked = windows[period];
-    let slot = record.map_or_else(|| Spend::none(asked.label), |record| current(&record.slots[period], &asked));
+    let slot = record.map_or_else(|| WindowSpend::none(asked.label), |record| current(&record.slots[period], &asked));
     let window = if slot.label == asked.label { asked } else { windows.zone().window(slot.label) };
-    Used { window, spent: slot.spent, reserved: 0, refused_at: slot.refused_at }
+    WindowUsage { window, spent: slot.spent, reserved: 0, refused_at: slot.refused_at }
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use crate::lease::KnownVersion;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Notice {
+pub enum WaiterNotice {
     /// The place of a node's first waiter.
     Waiting {
         /// The node's process.

@@ -118,14 +118,14 @@ impl<T> IndexMut<Period> for ByPeriod<T> {
 ///
 /// Labels of one period sort in calendar order, and so do their texts. Labels of different periods sort by period.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Label {
+pub struct WindowLabel {
     period: Period,
     first: Date,
 }
 
-impl Label {
+impl WindowLabel {
     /// The label of the window of `period` that contains `date`; `None` if its year is out of bounds.
-    pub fn of(period: Period, date: Date) -> Option<Label> {
+    pub fn of(period: Period, date: Date) -> Option<WindowLabel> {
         let (first, year) = match period {
             Period::Day => (date, date.year()),
             Period::Week => {
@@ -134,7 +134,7 @@ impl Label {
             }
             Period::Month => (date.first_of_month(), date.year()),
         };
-        (YEAR_MIN..=YEAR_MAX).contains(&year).then_some(Label { period, first })
+        (YEAR_MIN..=YEAR_MAX).contains(&year).then_some(WindowLabel { period, first })
     }
 
     /// The period.
@@ -156,13 +156,13 @@ impl Label {
         })
     }
 
-    fn read(text: &str) -> Option<Label> {
+    fn read(text: &str) -> Option<WindowLabel> {
         let year = text.get(..4)?.parse().ok()?;
         let number = |at: std::ops::Range<usize>| text.get(at)?.parse::<i8>().ok();
         let label = match text.len() {
-            10 => Label::of(Period::Day, Date::new(year, number(5..7)?, number(8..10)?).ok()?),
-            8 => Label::of(Period::Week, ISOWeekDate::new(year, number(6..8)?, Weekday::Monday).ok()?.date()),
-            7 => Label::of(Period::Month, Date::new(year, number(5..7)?, 1).ok()?),
+            10 => WindowLabel::of(Period::Day, Date::new(year, number(5..7)?, number(8..10)?).ok()?),
+            8 => WindowLabel::of(Period::Week, ISOWeekDate::new(year, number(6..8)?, Weekday::Monday).ok()?.date()),
+            7 => WindowLabel::of(Period::Month, Date::new(year, number(5..7)?, 1).ok()?),
             _ => None,
         }?;
         // Refuse other separators, signs and spaces: each label has one spelling.
@@ -170,7 +170,7 @@ impl Label {
     }
 }
 
-impl fmt::Display for Label {
+impl fmt::Display for WindowLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let year = self.first.year();
         let month = self.first.month();
@@ -186,17 +186,17 @@ impl fmt::Display for Label {
     }
 }
 
-impl fmt::Debug for Label {
+impl fmt::Debug for WindowLabel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-impl FromStr for Label {
+impl FromStr for WindowLabel {
     type Err = BadArgument;
 
-    fn from_str(text: &str) -> Result<Label, BadArgument> {
-        Label::read(text).ok_or_else(|| {
+    fn from_str(text: &str) -> Result<WindowLabel, BadArgument> {
+        WindowLabel::read(text).ok_or_else(|| {
             let rule = format!(
                 "a window is a day (2026-09-23), an ISO week (2026-W39) or a month (2026-09) of the years {YEAR_MIN} to {YEAR_MAX}"
             );
@@ -205,14 +205,14 @@ impl FromStr for Label {
     }
 }
 
-impl Serialize for Label {
+impl Serialize for WindowLabel {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Label {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Label, D::Error> {
+impl<'de> Deserialize<'de> for WindowLabel {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<WindowLabel, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(de::Error::custom)
     }
 }
@@ -268,7 +268,7 @@ impl Zone {
     }
 
     /// The window with this label on this zone's clock.
-    pub fn window(&self, label: Label) -> Window {
+    pub fn window(&self, label: WindowLabel) -> Window {
         Window { label, start: self.start_of(label.first()), end: self.start_of(label.after()) }
     }
 
@@ -296,7 +296,7 @@ impl Zone {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Window {
     /// Its name.
-    pub label: Label,
+    pub label: WindowLabel,
     /// Its first instant.
     pub start: Timestamp,
     /// The first instant after it, when its allowance is renewed.
@@ -318,7 +318,7 @@ impl Windows {
     pub fn at(now: Timestamp, zone: &Zone) -> Result<Windows, BadArgument> {
         let day = zone.day_at(now);
         let label = |period| {
-            Label::of(period, day).ok_or_else(|| {
+            WindowLabel::of(period, day).ok_or_else(|| {
                 let rule = format!("windows are cut in the years {YEAR_MIN} to {YEAR_MAX}");
                 BadArgument::new("instant", now.to_string(), rule)
             })
@@ -328,7 +328,7 @@ impl Windows {
     }
 
     /// Windows of which only the labels are known. They begin and end on the clock of UTC.
-    pub fn labelled(labels: ByPeriod<Label>) -> Windows {
+    pub fn labelled(labels: ByPeriod<WindowLabel>) -> Windows {
         let zone = Zone(TimeZone::UTC);
         Windows { windows: ByPeriod::from_fn(|period| zone.window(labels[period])), zone }
     }

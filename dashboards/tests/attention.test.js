@@ -262,7 +262,7 @@ test("waits are one item for each reason, over all nodes", () => {
 });
 
 test("a seat that stays behind a higher fencing token is not well, and a long pause is", () => {
-  const worker = readFileSync(new URL("../../engine/node/src/inbox/rest.rs", import.meta.url), "utf8");
+  const worker = readFileSync(new URL("../../engine/node/agents/src/inbox/rest.rs", import.meta.url), "utf8");
   const [, why] = /Reason::Seat, "([^"]*fencing[^"]*)"/.exec(worker);
   const waiting = (words, seconds) => titles(({ fleet }) => { fleet.nodes[0].waits = [{ ...wait("seat", ["ada"], words), since: ago(seconds) }]; });
   assert.deepEqual([waiting(why, 59), waiting(why, 61), waiting("the seat is paused", 3600)], [[], ["Seat ada waits: the seat starts no turn"], []]);

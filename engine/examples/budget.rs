@@ -2,7 +2,7 @@
 
 #[tokio::main]
 async fn main() -> Result<(), engine::Error> {
-    let coordination = engine::embedded().leases_only().await?;
+    let coordination = engine::embedded().await?;
     let budget = coordination.budget("models", "Europe/Berlin").per_day(1_000).await?;
 
     // Before a call, reserve the most that it can cost. Afterwards, settle what it did cost.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 #[tokio::main]
 async fn main() -> Result<(), engine::Error> {
-    let coordination = engine::embedded().leases_only().node("n1").await?;
+    let coordination = engine::embedded().node("n1").await?;
     let mut observer = coordination.observe("leader:api")?;
     assert_eq!(observer.next().await?, None);
 

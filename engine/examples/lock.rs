@@ -5,7 +5,7 @@ use std::time::Duration;
 #[tokio::main]
 async fn main() -> Result<(), engine::Error> {
     // Starts a broker for this process only. To share one: `engine::connect("nats://127.0.0.1:4222")`.
-    let coordination = engine::embedded().leases_only().await?;
+    let coordination = engine::embedded().await?;
     tokio::try_join!(work(&coordination, "ada"), work(&coordination, "bob"), work(&coordination, "eve"))?;
     Ok(())
 }

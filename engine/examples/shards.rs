@@ -3,7 +3,7 @@
 #[tokio::main]
 async fn main() -> Result<(), engine::Error> {
     // Each process runs this same code, with `engine::connect(url)`.
-    let coordination = engine::embedded().leases_only().await?;
+    let coordination = engine::embedded().await?;
     let mut shards = coordination.shards("orders", 0..8).await?;
     let mut workers = tokio::task::JoinSet::new();
     // A service loops until its stop signal. This one is alone, and stops when it has all eight.

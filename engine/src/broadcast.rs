@@ -14,7 +14,7 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
-use crate::jetstream::{Jetstream, Kind, Link, Tally};
+use crate::jetstream::{Jetstream, LinkState, RequestKind, TrafficCounters};
 
 /// The most messages that wait for one listener in memory. Later ones are lost, as on a broker.
 const WAITING: usize = 1024;
@@ -25,32 +25,32 @@ pub struct Broadcast {
     prefix: Arc<str>,
     /// What [`domain_token`] says about the store.
     domain: Arc<str>,
-    medium: Medium,
+    medium: BroadcastMedium,
 }
 
 #[derive(Clone)]
-enum Medium {
+enum BroadcastMedium {
     Nats(Jetstream),
-    Memory(Listeners),
+    Memory(MemoryListeners),
     /// The listeners of one process, and its link.
     #[cfg(feature = "simulation")]
-    Simulated(Listeners, Arc<dyn Carrier>),
+    Simulated(MemoryListeners, Arc<dyn SimulatedCarrier>),
 }
 
 /// A simulated connection.
 #[cfg(feature = "simulation")]
-pub(crate) trait Carrier: Send + Sync {
+pub(crate) trait SimulatedCarrier: Send + Sync {
     fn is_connected(&self) -> bool;
     fn losses(&self) -> u64;
-    fn link(&self) -> watch::Receiver<Link>;
+    fn link(&self) -> watch::Receiver<LinkState>;
     fn timeouts(&self) -> u64;
-    fn carry(&self, subject: String, message: Message) -> Result<(), Unknown>;
+    fn carry(&self, subject: String, message: BroadcastMessage) -> Result<(), Unknown>;
 }
 
 /// Listeners in memory. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Listeners {
-    subscriptions: Arc<Mutex<Vec<Subscription>>>,
+pub(crate) struct MemoryListeners {
+    subscriptions: Arc<Mutex<Vec<MemorySubscription>>>,
     /// Which messages through this clone are lost.
     loses: Option<LosesMessage>,
 }
@@ -59,11 +59,11 @@ pub(crate) struct Listeners {
 pub(crate) type LosesMessage = Arc<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// The subject of a listener in memory, and where its messages go.
-type Subscription = (String, mpsc::Sender<(String, Message)>);
+type MemorySubscription = (String, mpsc::Sender<(String, BroadcastMessage)>);
 
 /// A message that a listener received.
 #[derive(Clone)]
-pub struct Message {
+pub struct BroadcastMessage {
     /// The content.
     pub payload: Bytes,
     /// Where the sender waits for answers.
@@ -71,24 +71,24 @@ pub struct Message {
 }
 
 /// Receives the messages of one subject. Dropping it ends the subscription.
-pub struct Listener(Source);
+pub struct BroadcastListener(ListenerSource);
 
-enum Source {
-    Nats(Subscriber, Arc<Tally>),
+enum ListenerSource {
+    Nats(Subscriber, Arc<TrafficCounters>),
     /// Each message comes with its subject.
-    Memory(mpsc::Receiver<(String, Message)>),
+    Memory(mpsc::Receiver<(String, BroadcastMessage)>),
 }
 
 /// Signals each return of a lost connection.
 #[non_exhaustive]
-pub struct Reconnects {
+pub struct ReconnectSignal {
     /// `None` in memory, where no connection can be lost.
-    link: Option<watch::Receiver<Link>>,
+    link: Option<watch::Receiver<LinkState>>,
     /// The state at the last signal, or at the beginning.
-    seen: Link,
+    seen: LinkState,
 }
 
-impl Reconnects {
+impl ReconnectSignal {
     /// Waits until the connection is back after a loss. Several losses between two calls count as one. Cancel safe.
     pub async fn next(&mut self) {
         if let Some(link) = &mut self.link
@@ -105,17 +105,17 @@ impl Broadcast {
     /// Messages over the broker's connection, among the processes whose store is in this domain.
     pub(crate) fn nats(jetstream: Jetstream, domain: Option<&str>) -> Broadcast {
         let domain = Arc::<str>::from(domain_token(domain));
-        Broadcast { prefix: domain.clone(), domain, medium: Medium::Nats(jetstream) }
+        Broadcast { prefix: domain.clone(), domain, medium: BroadcastMedium::Nats(jetstream) }
     }
 
     /// Messages between the clones of this value.
     pub fn memory() -> Broadcast {
-        Broadcast { prefix: "".into(), domain: "".into(), medium: Medium::Memory(Listeners::default()) }
+        Broadcast { prefix: "".into(), domain: "".into(), medium: BroadcastMedium::Memory(MemoryListeners::default()) }
     }
 
     #[cfg(feature = "simulation")]
-    pub(crate) fn simulated(listeners: Listeners, link: Arc<dyn Carrier>) -> Broadcast {
-        Broadcast { prefix: "".into(), domain: "".into(), medium: Medium::Simulated(listeners, link) }
+    pub(crate) fn simulated(listeners: MemoryListeners, link: Arc<dyn SimulatedCarrier>) -> Broadcast {
+        Broadcast { prefix: "".into(), domain: "".into(), medium: BroadcastMedium::Simulated(listeners, link) }
     }
 
     /// The same listeners, with subjects below `prefix`.
@@ -126,7 +126,7 @@ impl Broadcast {
 
     /// Loses some of the messages that it sends in memory.
     pub(crate) fn losing(mut self, loses: LosesMessage) -> Broadcast {
-        if let Medium::Memory(listeners) = &mut self.medium {
+        if let BroadcastMedium::Memory(listeners) = &mut self.medium {
             listeners.loses = Some(loses);
         }
         self
@@ -135,17 +135,17 @@ impl Broadcast {
     /// Whether the connection is up.
     pub fn is_connected(&self) -> bool {
         match &self.medium {
-            Medium::Nats(jetstream) => jetstream.connected(),
+            BroadcastMedium::Nats(jetstream) => jetstream.connected(),
             #[cfg(feature = "simulation")]
-            Medium::Simulated(_, link) => link.is_connected(),
-            Medium::Memory(_) => true,
+            BroadcastMedium::Simulated(_, link) => link.is_connected(),
+            BroadcastMedium::Memory(_) => true,
         }
     }
 
     /// The version of the server that the connection reached last. `None` in memory.
     pub fn server_version(&self) -> Option<String> {
         match &self.medium {
-            Medium::Nats(jetstream) => Some(jetstream.server().version),
+            BroadcastMedium::Nats(jetstream) => Some(jetstream.server().version),
             _ => None,
         }
     }
@@ -153,7 +153,7 @@ impl Broadcast {
     /// The largest message in bytes.
     pub fn payload_max(&self) -> usize {
         match &self.medium {
-            Medium::Nats(jetstream) => jetstream.max_payload(),
+            BroadcastMedium::Nats(jetstream) => jetstream.max_payload(),
             _ => usize::MAX,
         }
     }
@@ -161,32 +161,32 @@ impl Broadcast {
     /// How often the connection was lost. A message that was sent meanwhile is missing.
     pub fn losses(&self) -> u64 {
         match &self.medium {
-            Medium::Nats(jetstream) => jetstream.losses(),
+            BroadcastMedium::Nats(jetstream) => jetstream.losses(),
             #[cfg(feature = "simulation")]
-            Medium::Simulated(_, link) => link.losses(),
-            Medium::Memory(_) => 0,
+            BroadcastMedium::Simulated(_, link) => link.losses(),
+            BroadcastMedium::Memory(_) => 0,
         }
     }
 
-    /// The reconnects from now on. A [`Listener`] keeps working after one, but lacks the messages that were sent meanwhile.
-    pub fn reconnects(&self) -> Reconnects {
+    /// The reconnects from now on. A [`BroadcastListener`] keeps working after one, but lacks the messages that were sent meanwhile.
+    pub fn reconnects(&self) -> ReconnectSignal {
         let link = match &self.medium {
-            Medium::Nats(jetstream) => Some(jetstream.link()),
+            BroadcastMedium::Nats(jetstream) => Some(jetstream.link()),
             #[cfg(feature = "simulation")]
-            Medium::Simulated(_, carrier) => Some(carrier.link()),
-            Medium::Memory(_) => None,
+            BroadcastMedium::Simulated(_, carrier) => Some(carrier.link()),
+            BroadcastMedium::Memory(_) => None,
         };
         let seen = link.as_ref().map(|link| *link.borrow()).unwrap_or_default();
-        Reconnects { link, seen }
+        ReconnectSignal { link, seen }
     }
 
     /// How many requests of the connection got no reply in time. A message from that time may be missing, too.
     pub fn timeouts(&self) -> u64 {
         match &self.medium {
-            Medium::Nats(jetstream) => jetstream.stats().timeouts,
+            BroadcastMedium::Nats(jetstream) => jetstream.stats().timeouts,
             #[cfg(feature = "simulation")]
-            Medium::Simulated(_, link) => link.timeouts(),
-            Medium::Memory(_) => 0,
+            BroadcastMedium::Simulated(_, link) => link.timeouts(),
+            BroadcastMedium::Memory(_) => 0,
         }
     }
 
@@ -194,7 +194,7 @@ impl Broadcast {
     /// its account is full, or its store has failed.
     pub fn refused_writes(&self, within: Duration) -> Vec<(String, String)> {
         match &self.medium {
-            Medium::Nats(jetstream) => jetstream.refused_writes(within),
+            BroadcastMedium::Nats(jetstream) => jetstream.refused_writes(within),
             _ => Vec::new(),
         }
     }
@@ -204,22 +204,22 @@ impl Broadcast {
     /// # Errors
     /// Unknown without a connection, or for a payload above the broker's limit. Success does not mean that anyone received it.
     pub async fn send(&self, subject: &str, payload: Bytes) -> Result<(), Unknown> {
-        self.publish(format!("{}{subject}", self.prefix), Message { payload, answer_to: None }).await
+        self.publish(format!("{}{subject}", self.prefix), BroadcastMessage { payload, answer_to: None }).await
     }
 
     /// Listens to a subject.
     ///
     /// # Errors
     /// Unknown without a connection.
-    pub async fn listen(&self, subject: &str) -> Result<Listener, Unknown> {
+    pub async fn listen(&self, subject: &str) -> Result<BroadcastListener, Unknown> {
         self.subscribe(format!("{}{subject}", self.prefix)).await
     }
 
-    /// Listens to every subject that consists of `subject`, a dot and a name. [`Listener::next_named`] tells the name.
+    /// Listens to every subject that consists of `subject`, a dot and a name. [`BroadcastListener::next_named`] tells the name.
     ///
     /// # Errors
     /// Unknown without a connection.
-    pub async fn listen_below(&self, subject: &str) -> Result<Listener, Unknown> {
+    pub async fn listen_below(&self, subject: &str) -> Result<BroadcastListener, Unknown> {
         self.subscribe(format!("{}{subject}.*", self.prefix)).await
     }
 
@@ -227,13 +227,13 @@ impl Broadcast {
     ///
     /// # Errors
     /// As [`Broadcast::send`].
-    pub async fn ask(&self, subject: &str, payload: Bytes) -> Result<Listener, Unknown> {
+    pub async fn ask(&self, subject: &str, payload: Bytes) -> Result<BroadcastListener, Unknown> {
         let inbox = match &self.medium {
-            Medium::Nats(jetstream) => jetstream.client().new_inbox(),
+            BroadcastMedium::Nats(jetstream) => jetstream.client().new_inbox(),
             _ => format!("_INBOX.{:016x}", fresh()),
         };
         let answers = self.subscribe(inbox.clone()).await?;
-        self.publish(format!("{}{subject}", self.prefix), Message { payload, answer_to: Some(inbox) }).await?;
+        self.publish(format!("{}{subject}", self.prefix), BroadcastMessage { payload, answer_to: Some(inbox) }).await?;
         Ok(answers)
     }
 
@@ -241,16 +241,16 @@ impl Broadcast {
     ///
     /// # Errors
     /// As [`Broadcast::send`].
-    pub async fn answer(&self, question: &Message, payload: Bytes) -> Result<(), Unknown> {
+    pub async fn answer(&self, question: &BroadcastMessage, payload: Bytes) -> Result<(), Unknown> {
         match &question.answer_to {
-            Some(inbox) => self.publish(inbox.clone(), Message { payload, answer_to: None }).await,
+            Some(inbox) => self.publish(inbox.clone(), BroadcastMessage { payload, answer_to: None }).await,
             None => Ok(()),
         }
     }
 
-    async fn publish(&self, subject: String, message: Message) -> Result<(), Unknown> {
+    async fn publish(&self, subject: String, message: BroadcastMessage) -> Result<(), Unknown> {
         match &self.medium {
-            Medium::Nats(jetstream) => {
+            BroadcastMedium::Nats(jetstream) => {
                 let most = jetstream.max_payload();
                 if message.payload.len() > most {
                     let cause = Cause::TooLarge(format!("{} bytes, at most {most}", message.payload.len()).into());
@@ -260,47 +260,47 @@ impl Broadcast {
                     return Err(Unknown::settled("send", subject, Cause::Disconnected));
                 }
                 let client = jetstream.client();
-                let Message { payload, answer_to } = message;
-                jetstream.tally("").sent(Kind::Message, subject.len() + payload.len());
+                let BroadcastMessage { payload, answer_to } = message;
+                jetstream.tally("").sent(RequestKind::Message, subject.len() + payload.len());
                 let sent = match answer_to {
                     Some(inbox) => client.publish_with_reply(subject.clone(), inbox, payload).await,
                     None => client.publish(subject.clone(), payload).await,
                 };
                 sent.map_err(|_| Unknown::settled("send", subject, Cause::Disconnected))
             }
-            Medium::Memory(listeners) => {
+            BroadcastMedium::Memory(listeners) => {
                 listeners.deliver(&subject, &message);
                 Ok(())
             }
             #[cfg(feature = "simulation")]
-            Medium::Simulated(_, link) => link.carry(subject, message),
+            BroadcastMedium::Simulated(_, link) => link.carry(subject, message),
         }
     }
 
-    async fn subscribe(&self, subject: String) -> Result<Listener, Unknown> {
-        Ok(Listener(match &self.medium {
-            Medium::Nats(jetstream) => {
+    async fn subscribe(&self, subject: String) -> Result<BroadcastListener, Unknown> {
+        Ok(BroadcastListener(match &self.medium {
+            BroadcastMedium::Nats(jetstream) => {
                 let subscribed = jetstream.client().subscribe(subject.clone()).await;
-                Source::Nats(
+                ListenerSource::Nats(
                     subscribed.map_err(|_| Unknown::settled("listen", subject, Cause::Disconnected))?,
                     jetstream.tally(""),
                 )
             }
-            Medium::Memory(listeners) => listeners.add(subject),
+            BroadcastMedium::Memory(listeners) => listeners.add(subject),
             #[cfg(feature = "simulation")]
-            Medium::Simulated(listeners, _) => listeners.add(subject),
+            BroadcastMedium::Simulated(listeners, _) => listeners.add(subject),
         }))
     }
 }
 
-impl Listeners {
-    fn add(&self, subject: String) -> Source {
+impl MemoryListeners {
+    fn add(&self, subject: String) -> ListenerSource {
         let (sender, receiver) = mpsc::channel(WAITING);
         self.subscriptions.lock().push((subject, sender));
-        Source::Memory(receiver)
+        ListenerSource::Memory(receiver)
     }
 
-    pub(crate) fn deliver(&self, subject: &str, message: &Message) {
+    pub(crate) fn deliver(&self, subject: &str, message: &BroadcastMessage) {
         if self.loses.as_ref().is_some_and(|loses| loses(subject)) {
             return;
         }
@@ -315,23 +315,25 @@ impl Listeners {
     }
 }
 
-impl Listener {
+impl BroadcastListener {
     /// The next message. `None` when the connection has ended for good.
-    pub async fn next(&mut self) -> Option<Message> {
+    pub async fn next(&mut self) -> Option<BroadcastMessage> {
         match &mut self.0 {
-            Source::Nats(subscriber, tally) => subscriber.next().await.map(|message| received(tally, message)),
-            Source::Memory(receiver) => receiver.recv().await.map(|(_, message)| message),
+            ListenerSource::Nats(subscriber, tally) => subscriber.next().await.map(|message| received(tally, message)),
+            ListenerSource::Memory(receiver) => receiver.recv().await.map(|(_, message)| message),
         }
     }
 
-    /// As [`Listener::next`], with the part of the message's subject after the last dot.
-    pub async fn next_named(&mut self) -> Option<(String, Message)> {
+    /// As [`BroadcastListener::next`], with the part of the message's subject after the last dot.
+    pub async fn next_named(&mut self) -> Option<(String, BroadcastMessage)> {
         let name = |subject: &str| subject.rsplit('.').next().unwrap_or(subject).to_owned();
         match &mut self.0 {
-            Source::Nats(subscriber, tally) => {
+            ListenerSource::Nats(subscriber, tally) => {
                 subscriber.next().await.map(|message| (name(&message.subject), received(tally, message)))
             }
-            Source::Memory(receiver) => receiver.recv().await.map(|(subject, message)| (name(&subject), message)),
+            ListenerSource::Memory(receiver) => {
+                receiver.recv().await.map(|(subject, message)| (name(&subject), message))
+            }
         }
     }
 }
@@ -342,9 +344,9 @@ pub(crate) fn domain_token(domain: Option<&str>) -> String {
     domain.map_or_else(String::new, |domain| format!("@{domain}."))
 }
 
-fn received(tally: &Tally, message: async_nats::Message) -> Message {
-    tally.received(Kind::Message, message.length);
-    Message { payload: message.payload, answer_to: message.reply.map(|subject| subject.to_string()) }
+fn received(tally: &TrafficCounters, message: async_nats::Message) -> BroadcastMessage {
+    tally.received(RequestKind::Message, message.length);
+    BroadcastMessage { payload: message.payload, answer_to: message.reply.map(|subject| subject.to_string()) }
 }
 
 /// A number that no other question in this process has.
@@ -366,7 +368,7 @@ mod tests {
         for listener in [&mut one, &mut two] {
             assert_eq!(listener.next().await.unwrap().payload, "1");
         }
-        let Source::Memory(mut other) = other.0 else { unreachable!("it is in memory") };
+        let ListenerSource::Memory(mut other) = other.0 else { unreachable!("it is in memory") };
         assert!(other.try_recv().is_err(), "another fleet's listener");
     }
 
@@ -385,10 +387,10 @@ mod tests {
     fn reconnects_signal_once_when_the_connection_is_back() {
         use futures_util::FutureExt;
 
-        let link = watch::Sender::new(Link { up: true, losses: 0 });
-        let mut reconnects = Reconnects { link: Some(link.subscribe()), seen: *link.borrow() };
+        let link = watch::Sender::new(LinkState { up: true, losses: 0 });
+        let mut reconnects = ReconnectSignal { link: Some(link.subscribe()), seen: *link.borrow() };
         for (up, losses, signals) in [(true, 0, false), (false, 1, false), (true, 1, true), (true, 3, true)] {
-            link.send_replace(Link { up, losses });
+            link.send_replace(LinkState { up, losses });
             assert_eq!(reconnects.next().now_or_never().is_some(), signals, "{up} after {losses}");
             assert!(reconnects.next().now_or_never().is_none());
         }

@@ -28,17 +28,17 @@ const BUSY_FROM: u32 = 8;
 /// The bursts of one connection. Clones share them.
 #[derive(Clone)]
 #[non_exhaustive]
-pub struct Bursts(Option<Arc<Shared>>);
+pub struct Bursts(Option<Arc<BurstsInner>>);
 
-struct Shared {
+struct BurstsInner {
     env: Env,
     /// An instant of a burst. `None` for the wall clock's ticks, which all nodes share.
     origin: Option<Instant>,
-    state: Mutex<State>,
+    state: Mutex<BurstState>,
 }
 
 #[derive(Default)]
-struct State {
+struct BurstState {
     asked: Option<Instant>,
     leaves: Option<Instant>,
     /// When the current count of callers began, and that count.
@@ -46,7 +46,7 @@ struct State {
     busy_until: Option<Instant>,
 }
 
-impl State {
+impl BurstState {
     fn count(&mut self, now: Instant) {
         let (since, callers) = self.callers.filter(|(since, _)| now.since(*since) < QUIET).unwrap_or((now, 0));
         self.callers = Some((since, callers + 1));
@@ -59,12 +59,12 @@ impl State {
 impl Bursts {
     /// Bursts at each multiple of [`TICK`] on the wall clock. The nodes of a fleet then wake the brokers together.
     pub fn on_wall_clock(env: Env) -> Bursts {
-        Bursts(Some(Arc::new(Shared { env, origin: None, state: Mutex::default() })))
+        Bursts(Some(Arc::new(BurstsInner { env, origin: None, state: Mutex::default() })))
     }
 
     /// Bursts at each multiple of [`TICK`] from now on, on the monotonic clock.
     pub fn from_now(env: Env) -> Bursts {
-        Bursts(Some(Arc::new(Shared { origin: Some(env.now()), env, state: Mutex::default() })))
+        Bursts(Some(Arc::new(BurstsInner { origin: Some(env.now()), env, state: Mutex::default() })))
     }
 
     /// No caller waits. This fits a store without brokers.
@@ -111,7 +111,7 @@ impl Bursts {
     /// Whether many callers have asked for a burst lately.
     pub fn is_busy(&self) -> bool {
         let is_busy =
-            |shared: &Arc<Shared>| shared.state.lock().busy_until.is_some_and(|until| shared.env.now() < until);
+            |shared: &Arc<BurstsInner>| shared.state.lock().busy_until.is_some_and(|until| shared.env.now() < until);
         self.0.as_ref().is_some_and(is_busy)
     }
 
@@ -129,7 +129,7 @@ impl Bursts {
     }
 }
 
-impl Shared {
+impl BurstsInner {
     /// The time on the clock of the ticks, in nanoseconds.
     fn clock(&self, now: Instant) -> u128 {
         match self.origin {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::clock::{MARGIN, Offsets, Span};
+use coordproto::clock::{ClockOffsets, ClockRange, MARGIN};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
@@ -18,34 +18,34 @@ pub(crate) const DRIFT: u32 = 1000;
 
 /// What another machine's clock showed between a request and its reply.
 #[derive(Clone, Copy, Debug)]
-pub struct Reading {
+pub struct ClockReading {
     pub(crate) clock: Timestamp,
     pub(crate) asked: Instant,
     pub(crate) received: Instant,
 }
 
-impl Reading {
+impl ClockReading {
     /// The time in a reply that has just arrived.
-    pub fn new(clock: Timestamp, asked: Instant, env: &Env) -> Reading {
-        Reading { clock, asked, received: env.now() }
+    pub fn new(clock: Timestamp, asked: Instant, env: &Env) -> ClockReading {
+        ClockReading { clock, asked, received: env.now() }
     }
 
     /// What that clock shows at `now`, unless it was set.
-    pub fn at(&self, now: Instant) -> Span {
+    pub fn at(&self, now: Instant) -> ClockRange {
         let least = now.since(self.received);
         let most = now.since(self.asked);
         let after = |passed: Duration| self.clock.checked_add(passed).unwrap_or(Timestamp::MAX);
-        Span::new(after(least - least / DRIFT), after(most + most / DRIFT))
+        ClockRange::new(after(least - least / DRIFT), after(most + most / DRIFT))
     }
 }
 
 /// The last reading of each member's clock. Clones share them.
 #[derive(Clone, Default)]
-pub struct Clocks(Arc<Mutex<BTreeMap<String, Reading>>>);
+pub struct MemberClocks(Arc<Mutex<BTreeMap<String, ClockReading>>>);
 
-impl Clocks {
+impl MemberClocks {
     /// Records a reading.
-    pub fn note(&self, member: &str, reading: Reading) {
+    pub fn note(&self, member: &str, reading: ClockReading) {
         let mut members = self.0.lock();
         match members.get_mut(member) {
             Some(known) => *known = reading,
@@ -54,20 +54,20 @@ impl Clocks {
     }
 
     /// The members' clocks now, beside the wall clock of `env`. It sends no request.
-    pub fn offsets(&self, env: &Env) -> Offsets {
+    pub fn offsets(&self, env: &Env) -> ClockOffsets {
         let members = self.0.lock();
         let own = env.wall();
         let now = env.now();
-        Offsets::new(own, members.iter().map(|(name, reading)| (reading.at(now), name.clone())))
+        ClockOffsets::new(own, members.iter().map(|(name, reading)| (reading.at(now), name.clone())))
     }
 
     /// Forgets the readings from before `since` that neither a newer one nor the own clock confirms. Their members are gone.
     pub fn forget_contradicted(&self, since: Instant, env: &Env) {
         let mut members = self.0.lock();
         let now = env.now();
-        let mut fresh: Vec<Span> = members.values().filter(|it| it.asked >= since).map(|it| it.at(now)).collect();
+        let mut fresh: Vec<ClockRange> = members.values().filter(|it| it.asked >= since).map(|it| it.at(now)).collect();
         if !fresh.is_empty() {
-            fresh.push(Span::at(env.wall()));
+            fresh.push(ClockRange::at(env.wall()));
             members.retain(|_, reading| fresh.iter().any(|other| reading.at(now).is_within(MARGIN, *other)));
         }
     }
@@ -81,8 +81,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn step_of_the_own_clock_shows_until_a_member_confirms_it() {
-        let (env, clocks) = (Env::seeded(1), Clocks::default());
-        let read = |member: &str| clocks.note(member, Reading::new(env.wall(), env.now(), &env));
+        let (env, clocks) = (Env::seeded(1), MemberClocks::default());
+        let read = |member: &str| clocks.note(member, ClockReading::new(env.wall(), env.now(), &env));
         read("gone");
         read("n1");
         assert!(!clocks.offsets(&env).exceed(TOLERATED));

@@ -29,27 +29,27 @@ const FLOOR_FACTOR: u32 = 3;
 
 /// The distance of one connection to the leaders. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Distance(Arc<Measured>);
+pub(crate) struct BrokerDistance(Arc<MeasuredDistance>);
 
 #[derive(Debug, Default)]
-struct Measured {
+struct MeasuredDistance {
     /// The lock would take `UnwindSafe` from the released `Notes`. No change can panic halfway.
-    writes: AssertUnwindSafe<Mutex<Writes>>,
+    writes: AssertUnwindSafe<Mutex<RecentWrites>>,
     write_micros: AtomicU64,
     transit_micros: AtomicU64,
 }
 
 #[derive(Debug, Default)]
-struct Writes {
-    buckets: HashMap<Box<str>, Periods>,
-    floor: Periods,
+struct RecentWrites {
+    buckets: HashMap<Box<str>, FastestWrites>,
+    floor: FastestWrites,
 }
 
 /// When each period began, and its fastest write. The newest is first.
-type Periods = VecDeque<(Instant, Duration)>;
+type FastestWrites = VecDeque<(Instant, Duration)>;
 
 /// Adds a write, and returns whether it begins a period.
-fn add(periods: &mut Periods, (length, kept): (Duration, usize), took: Duration, now: Instant) -> bool {
+fn add(periods: &mut FastestWrites, (length, kept): (Duration, usize), took: Duration, now: Instant) -> bool {
     if let Some((_, fastest)) = periods.front_mut().filter(|(began, _)| now.since(*began) < length) {
         *fastest = took.min(*fastest);
         return false;
@@ -59,18 +59,18 @@ fn add(periods: &mut Periods, (length, kept): (Duration, usize), took: Duration,
     true
 }
 
-fn fastest(periods: &Periods) -> Option<Duration> {
+fn fastest(periods: &FastestWrites) -> Option<Duration> {
     periods.iter().map(|(_, fastest)| *fastest).min()
 }
 
-impl Distance {
+impl BrokerDistance {
     /// Records a write that a quorum has stored. A refusal would not show the way to the followers.
     pub(crate) fn record(&self, bucket: &str, took: Duration, now: Instant) {
-        let Writes { buckets, floor } = &mut *self.0.writes.lock();
+        let RecentWrites { buckets, floor } = &mut *self.0.writes.lock();
         add(floor, (FLOOR_PERIOD, 2), took, now);
         let periods = match buckets.get_mut(bucket) {
             Some(periods) => periods,
-            None => buckets.entry(bucket.into()).or_insert_with(|| Periods::with_capacity(PERIODS)),
+            None => buckets.entry(bucket.into()).or_insert_with(|| FastestWrites::with_capacity(PERIODS)),
         };
         if !add(periods, (PERIOD, PERIODS), took, now) {
             return;
@@ -99,7 +99,7 @@ impl Distance {
         usual.max(Duration::from_micros(self.0.write_micros.load(Ordering::Relaxed)) * writes * 3 / 2)
     }
 
-    /// As [`Distance::allow`], for a threshold of overload. The overload itself does not raise it.
+    /// As [`BrokerDistance::allow`], for a threshold of overload. The overload itself does not raise it.
     pub(crate) fn slow_after(&self, usual: Duration, writes: u32) -> Duration {
         usual.max(self.transit() * writes * 3 / 2)
     }
@@ -113,7 +113,7 @@ mod tests {
     fn threshold_of_overload_follows_a_moved_leader_and_no_standing_queue() {
         // The time of the first write, of all later ones, for how many seconds, and the threshold for four writes.
         for (first, later, seconds, expected) in [(2, 900, 1100, 250), (100, 300, 9, 1800), (2, 200, 1201, 1200)] {
-            let (distance, start) = (Distance::default(), crate::env::Env::seeded(1).now());
+            let (distance, start) = (BrokerDistance::default(), crate::env::Env::seeded(1).now());
             distance.record("a", Duration::from_millis(first), start);
             (1..=seconds)
                 .for_each(|second| distance.record("a", Duration::from_millis(later), start + PERIOD * second));
@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn write_time_follows_the_fastest_writes_of_most_buckets_up_to_its_limit() {
-        let (distance, mut now) = (Distance::default(), crate::env::Env::seeded(1).now());
+        let (distance, mut now) = (BrokerDistance::default(), crate::env::Env::seeded(1).now());
         let mut after = |seconds, writes: &[(&str, u64)]| {
             for _ in 0..seconds {
                 now = now + PERIOD;

@@ -50,13 +50,13 @@ pub struct Elapsed;
 #[derive(Clone)]
 pub struct Env {
     rng: Arc<Mutex<fastrand::Rng>>,
-    wall: Arc<Wall>,
+    wall: Arc<WallClock>,
     /// `None`: tasks and timers belong to the caller's runtime, whose clock a test can pause.
     runtime: Option<Arc<EngineRuntime>>,
 }
 
 #[derive(Default)]
-struct Wall {
+struct WallClock {
     /// How far the wall clock is ahead of the machine's clock, in milliseconds.
     ahead_ms: AtomicI64,
     /// Replaces the machine's clock: an instant, and the time then.
@@ -75,7 +75,7 @@ impl Env {
     #[doc(hidden)]
     pub fn simulated(seed: u64, time: jiff::Timestamp) -> Env {
         let env = Env::seeded(seed);
-        Env { wall: Arc::new(Wall { origin: Some((env.now(), time)), ..Wall::default() }), ..env }
+        Env { wall: Arc::new(WallClock { origin: Some((env.now(), time)), ..WallClock::default() }), ..env }
     }
 
     /// The system's clock, and a new seed.

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-use coordproto::input::{self, Unreadable, bytes};
+use coordproto::input::{self, UnreadableText, bytes};
 
 /// The largest file with one value, such as a secret or a key.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
@@ -100,7 +100,7 @@ fn bounded(source: impl Read, limit: usize) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-fn invalid(error: Unreadable) -> io::Error {
+fn invalid(error: UnreadableText) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, error)
 }
 

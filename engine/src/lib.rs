@@ -2,39 +2,37 @@
 //! unknown.
 //!
 //! [`connect()`] joins a running NATS, and [`embedded`] starts a broker for this process. Both return a [`Coordination`], whose
-//! first ten methods are all that a program needs.
+//! first ten methods are all that most programs need. [`slots`] has the further kinds of record.
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../README.md"))]
-//!
-//! # The layers below
-//!
-//! - [`slots`]: the records other than leases, one module each.
-//! - [`lease`]: single claims and renewals, for a program with its own heartbeat.
-//! - [`store`]: the storage interface below all records, over NATS or in memory.
-//! - [`jetstream`]: the client for one connection: requests, deadlines, and checks of replies.
-//! - [`election`]: lets calls wait for a new leader, and confirms reads by a quorum.
-//! - [`clocks`]: the offsets between this machine's clock and those of the brokers.
-//! - [`metrics`]: what the engine counts, also as text for Prometheus.
-//! - [`mod@broadcast`]: messages to every process that listens now.
-//! - [`backoff`]: the growing waits between attempts.
-//! - [`bursts`]: gathers the requests that no caller waits for.
-//! - [`broker`]: finds or installs a real nats-server, and configures, supervises and clusters it.
-//! - [`mod@env`] and [`tasks`]: the only clock and randomness, and the only place that starts tasks and threads.
-//! - [`input`]: reads files, standard input and variables, each up to a limit.
-//! - [`hangup`]: whether the process ends when its terminal closes.
+#![cfg_attr(doctest, doc = include_str!("../../docs/coordination/budgets.md"))]
 
+// The modules that the documentation hides serve the node, loadgen and the tests. They are no part of the promised API.
+// `docs/internals/architecture.md` has their map.
+
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod backoff;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod broadcast;
 pub mod broker;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod bursts;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod clocks;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod coordination;
 mod distance;
-pub mod election;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod env;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod failover;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod hangup;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod input;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod jetstream;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod lease;
 #[cfg(test)]
 mod logged;
@@ -48,15 +46,21 @@ mod shared_check;
 #[doc(hidden)]
 pub mod sim;
 pub mod slots;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod store;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod tasks;
 
 pub use coordination::keeper::Lease;
+pub use coordination::once::IdError;
 pub use coordination::{
     Acquire, Budget, Connect, Coordination, Error, JoinShards, Leader, Observer, OpenBudget, Request, Reserved, Shard,
     Shards, Watch, connect, connect_to, embedded,
 };
 pub use coordproto::answer::Unknown;
+#[doc(inline)]
+pub use coordproto::key::Resource;
 pub use lease::{LeaseView, Refusal};
+#[doc(hidden)]
 pub use priority::Priority;
 pub use {bytes, coordproto, jiff, serde_json};

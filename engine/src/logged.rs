@@ -14,12 +14,12 @@ static SECOND_SUBSCRIBER: LazyLock<Dispatch> =
 
 /// The log of one thread, until the guard created with it is dropped.
 #[derive(Clone, Default)]
-pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
+pub(crate) struct CapturedLog(Arc<Mutex<Vec<u8>>>);
 
-impl Log {
-    pub(crate) fn begin() -> (Log, DefaultGuard) {
+impl CapturedLog {
+    pub(crate) fn begin() -> (CapturedLog, DefaultGuard) {
         LazyLock::force(&SECOND_SUBSCRIBER);
-        let log = Log::default();
+        let log = CapturedLog::default();
         let writer = log.clone();
         let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone()).finish();
         (log, set_default(subscriber))
@@ -32,7 +32,7 @@ impl Log {
     }
 }
 
-impl io::Write for Log {
+impl io::Write for CapturedLog {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().extend_from_slice(bytes);
         Ok(bytes.len())
@@ -50,7 +50,7 @@ mod tests {
     #[test]
     fn event_that_another_thread_reached_first_is_captured() {
         let event = || tracing::info!("reached twice");
-        let (log, _logged) = Log::begin();
+        let (log, _logged) = CapturedLog::begin();
         crate::tasks::thread("other-test", event).unwrap().join().unwrap();
         event();
         assert_eq!(log.take("reached twice").len(), 1);

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 tokio::task_local! {
-    static METER: Meter;
+    static METER: CostMeter;
 }
 
 /// The requests and bytes of one operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Cost {
+pub struct OperationCost {
     /// Requests sent, without re-sends.
     pub requests: u64,
     /// Sequential round trips: how often a request started while no other request of the operation was pending.
@@ -29,18 +29,18 @@ pub struct Cost {
 
 /// The meter of one operation.
 #[derive(Clone, Default)]
-pub struct Meter(Arc<Mutex<State>>);
+pub struct CostMeter(Arc<Mutex<MeterState>>);
 
 #[derive(Default)]
-struct State {
-    cost: Cost,
+struct MeterState {
+    cost: OperationCost,
     outstanding: u32,
 }
 
-impl Meter {
+impl CostMeter {
     /// Runs `work` and returns its cost. A nested measurement also counts for the outer one.
-    pub async fn measure<F: Future>(work: F) -> (F::Output, Cost) {
-        let meter = Meter::default();
+    pub async fn measure<F: Future>(work: F) -> (F::Output, OperationCost) {
+        let meter = CostMeter::default();
         let output = METER.scope(meter.clone(), work).await;
         let cost = meter.0.lock().cost;
         let _ = METER.try_with(|outer| outer.absorb(cost));
@@ -49,7 +49,7 @@ impl Meter {
 
     /// Runs `work` with the calling task's meter, in any task.
     pub(crate) fn carried<F: Future>(work: F) -> impl Future<Output = F::Output> {
-        let meter = METER.try_with(Meter::clone).ok();
+        let meter = METER.try_with(CostMeter::clone).ok();
         async move {
             match meter {
                 Some(meter) => METER.scope(meter, work).await,
@@ -58,7 +58,7 @@ impl Meter {
         }
     }
 
-    fn absorb(&self, inner: Cost) {
+    fn absorb(&self, inner: OperationCost) {
         let cost = &mut self.0.lock().cost;
         cost.requests += inner.requests;
         cost.rounds += inner.rounds;
@@ -68,15 +68,15 @@ impl Meter {
     }
 
     /// Counts one more pending request until the guard is dropped.
-    pub(crate) fn request() -> Outstanding {
-        let meter = METER.try_with(Meter::clone).ok();
+    pub(crate) fn request() -> MeteredRequest {
+        let meter = METER.try_with(CostMeter::clone).ok();
         if let Some(meter) = &meter {
             let state = &mut *meter.0.lock();
             state.cost.requests += 1;
             state.cost.rounds += u64::from(state.outstanding == 0);
             state.outstanding += 1;
         }
-        Outstanding(meter)
+        MeteredRequest(meter)
     }
 
     /// Counts bytes that a consumer delivered to this task.
@@ -86,9 +86,9 @@ impl Meter {
 }
 
 /// A pending request of the measured operation.
-pub(crate) struct Outstanding(Option<Meter>);
+pub(crate) struct MeteredRequest(Option<CostMeter>);
 
-impl Outstanding {
+impl MeteredRequest {
     pub(crate) fn sent(&self, bytes: usize) {
         self.with(|cost| cost.bytes_out += bytes as u64);
     }
@@ -101,14 +101,14 @@ impl Outstanding {
         self.with(|cost| cost.resends += 1);
     }
 
-    fn with(&self, count: impl FnOnce(&mut Cost)) {
+    fn with(&self, count: impl FnOnce(&mut OperationCost)) {
         if let Some(meter) = &self.0 {
             count(&mut meter.0.lock().cost);
         }
     }
 }
 
-impl Drop for Outstanding {
+impl Drop for MeteredRequest {
     fn drop(&mut self) {
         if let Some(meter) = &self.0 {
             meter.0.lock().outstanding -= 1;
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     async fn request(bytes: usize) {
-        let outstanding = Meter::request();
+        let outstanding = CostMeter::request();
         outstanding.sent(bytes);
         tokio::task::yield_now().await;
         outstanding.received(1);
@@ -129,25 +129,25 @@ mod tests {
 
     #[tokio::test]
     async fn rounds_are_what_happens_one_after_another() {
-        let ((), cost) = Meter::measure(async {
+        let ((), cost) = CostMeter::measure(async {
             request(10).await;
             tokio::join!(request(1), request(2), request(3));
             request(20).await;
         })
         .await;
-        assert_eq!(cost, Cost { requests: 5, rounds: 3, resends: 0, bytes_out: 36, bytes_in: 5 });
+        assert_eq!(cost, OperationCost { requests: 5, rounds: 3, resends: 0, bytes_out: 36, bytes_in: 5 });
     }
 
     #[tokio::test]
     async fn a_request_outside_any_measurement_counts_for_nobody() {
         request(10).await;
-        let ((), cost) = Meter::measure(async {}).await;
-        assert_eq!(cost, Cost::default());
+        let ((), cost) = CostMeter::measure(async {}).await;
+        assert_eq!(cost, OperationCost::default());
     }
 
     #[tokio::test]
     async fn what_is_handed_to_another_task_is_the_operations_own() {
-        let ((), cost) = Meter::measure(async {
+        let ((), cost) = CostMeter::measure(async {
             let (done, told) = tokio::sync::oneshot::channel();
             crate::tasks::detach(async {
                 request(10).await;
@@ -162,9 +162,9 @@ mod tests {
 
     #[tokio::test]
     async fn an_inner_measurement_counts_for_the_outer_too() {
-        let (inner, outer) = Meter::measure(async {
+        let (inner, outer) = CostMeter::measure(async {
             request(1).await;
-            Meter::measure(request(2)).await.1
+            CostMeter::measure(request(2)).await.1
         })
         .await;
         assert_eq!((inner.requests, outer.requests, outer.bytes_out), (1, 2, 3));

@@ -23,11 +23,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Started by the first handle, and never stopped.
 static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
 
-static ACTIVITY: Mutex<Activity> = Mutex::new(Activity { detached_tasks: 0, running_callers: 0 });
+static ACTIVITY: Mutex<RuntimeActivity> = Mutex::new(RuntimeActivity { detached_tasks: 0, running_callers: 0 });
 static ACTIVITY_FELL: Condvar = Condvar::new();
 
 /// What decides whether the end of the process waits.
-struct Activity {
+struct RuntimeActivity {
     detached_tasks: usize,
     /// The handles whose program's runtime still runs.
     running_callers: usize,
@@ -49,7 +49,7 @@ impl EngineRuntime {
             none => none.insert(start()?),
         };
         let caller = Handle::try_current().is_ok().then(|| {
-            let running = Counted::new(|activity| &mut activity.running_callers);
+            let running = ActivityGuard::new(|activity| &mut activity.running_callers);
             tasks::spawn(async move {
                 let _running = running;
                 pending().await
@@ -65,7 +65,7 @@ impl EngineRuntime {
 
     /// As [`tasks::detach`]. The end of the process waits for the work, up to [`EXIT_TIMEOUT`].
     pub(crate) fn detach(&self, work: impl Future<Output = ()> + Send + 'static) {
-        let under_way = Counted::new(|activity| &mut activity.detached_tasks);
+        let under_way = ActivityGuard::new(|activity| &mut activity.detached_tasks);
         let _entered = self.enter();
         let work = Box::pin(work);
         tasks::detach(async move {
@@ -94,21 +94,21 @@ unsafe extern "C" {
 /// A program whose runtime still runs has called `process::exit`, perhaps to stop its work after a lost lease. A wait would
 /// let that work go on.
 extern "C" fn wait_at_exit() {
-    let must_wait = |activity: &mut Activity| activity.detached_tasks > 0 && activity.running_callers == 0;
+    let must_wait = |activity: &mut RuntimeActivity| activity.detached_tasks > 0 && activity.running_callers == 0;
     drop(ACTIVITY_FELL.wait_timeout_while(lock(&ACTIVITY), EXIT_TIMEOUT, must_wait));
 }
 
 /// Adds one to a count of [`ACTIVITY`] until it is dropped.
-struct Counted(fn(&mut Activity) -> &mut usize);
+struct ActivityGuard(fn(&mut RuntimeActivity) -> &mut usize);
 
-impl Counted {
-    fn new(count: fn(&mut Activity) -> &mut usize) -> Counted {
+impl ActivityGuard {
+    fn new(count: fn(&mut RuntimeActivity) -> &mut usize) -> ActivityGuard {
         *count(&mut lock(&ACTIVITY)) += 1;
-        Counted(count)
+        ActivityGuard(count)
     }
 }
 
-impl Drop for Counted {
+impl Drop for ActivityGuard {
     fn drop(&mut self) {
         let mut activity = lock(&ACTIVITY);
         *(self.0)(&mut activity) -= 1;

@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::task::JoinHandle;
 
-use crate::meter::Meter;
+use crate::meter::CostMeter;
 
 /// Starts a wait of a drawn length.
 #[cfg(feature = "simulation")]
@@ -118,7 +118,7 @@ where
 
 fn detach_boxed(work: BoxFuture<'static, ()>) {
     match tokio::runtime::Handle::try_current() {
-        Ok(runtime) => drop(runtime.spawn(Meter::carried(work))),
+        Ok(runtime) => drop(runtime.spawn(CostMeter::carried(work))),
         Err(_) => tracing::debug!("task_not_started_without_a_runtime"),
     }
 }

@@ -6,6 +6,9 @@
 //!
 //! Each group uses only those after it: `cli`, `driver`, `scenarios`, `nodes`, `harness`, `results`, `measure`, `support`.
 
+// It serves this repository's programs and tests, and has no promised API.
+#![cfg_attr(not(internal_docs), doc(hidden))]
+
 mod cli;
 mod driver;
 mod harness;

@@ -8,9 +8,9 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
 use coordproto::key::Key;
 use coordproto::slot::Slot;
-use engine::store::counting::Calls;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::{Bucket, Expect, Put, Store, Write};
+use engine::store::counting::RequestCounts;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent};
 use parking_lot::Mutex;
 
 use crate::{Fixture, eventually};
@@ -25,17 +25,17 @@ pub(crate) fn raw_key(raw: &str) -> Key {
 }
 
 pub(crate) async fn stored<B: Bucket>(bucket: &B, key: &Key, value: impl Into<Bytes>) -> u64 {
-    match bucket.put(key, Write::Value(value.into()), Expect::Any).await.expect("a definite answer") {
-        Put::Stored(revision) => revision,
-        Put::Conflict(found) => panic!("{found:?}"),
+    match bucket.put(key, WriteContent::Value(value.into()), ExpectedRevision::Any).await.expect("a definite answer") {
+        PutAnswer::Stored(revision) => revision,
+        PutAnswer::Conflict(found) => panic!("{found:?}"),
     }
 }
 
 /// A store that counts the calls to its buckets.
-pub(crate) fn counted<S: Store>(t: &Fixture<S>) -> (Faulty<S>, Arc<AtomicUsize>) {
+pub(crate) fn counted<S: Store>(t: &Fixture<S>) -> (FaultyStore<S>, Arc<AtomicUsize>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let count = asked.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |_| {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |_| {
         count.fetch_add(1, Ordering::Relaxed);
         Fault::None
     });
@@ -43,23 +43,23 @@ pub(crate) fn counted<S: Store>(t: &Fixture<S>) -> (Faulty<S>, Arc<AtomicUsize>)
 }
 
 /// The requests for the records of one class. It leaves out the checks of a base, whose number depends on the time.
-pub(crate) struct ClassCalls(Arc<Mutex<Calls>>);
+pub(crate) struct ClassCalls(Arc<Mutex<RequestCounts>>);
 
 impl ClassCalls {
     /// A store that counts its reads, batched reads and writes for each of these classes.
     pub(crate) fn count<S: Store, const N: usize>(
         t: &Fixture<S>,
         classes: [&'static str; N],
-    ) -> (Faulty<S>, [ClassCalls; N]) {
-        let counts = classes.map(|_| Arc::<Mutex<Calls>>::default());
+    ) -> (FaultyStore<S>, [ClassCalls; N]) {
+        let counts = classes.map(|_| Arc::<Mutex<RequestCounts>>::default());
         let results = counts.clone().map(ClassCalls);
-        let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
+        let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
             if let Some(place) = classes.iter().position(|class| call.about.split('.').next() == Some(class)) {
                 let mut calls = counts[place].lock();
                 match call.verb {
-                    Verb::Read => calls.read += 1,
-                    Verb::Copy => calls.copy += 1,
-                    Verb::Put => calls.put += 1,
+                    BucketVerb::Read => calls.read += 1,
+                    BucketVerb::Copy => calls.copy += 1,
+                    BucketVerb::Put => calls.put += 1,
                     _ => {}
                 }
             }
@@ -69,28 +69,28 @@ impl ClassCalls {
     }
 
     /// The requests since the last call.
-    pub(crate) fn take(&self) -> Calls {
+    pub(crate) fn take(&self) -> RequestCounts {
         std::mem::take(&mut self.0.lock())
     }
 }
 
 /// A store that injects this fault into every call.
-pub(crate) fn failing<S: Store>(t: &Fixture<S>, fault: Fault) -> Faulty<S> {
-    Faulty::new(t.store.clone(), t.env.clone(), move |_| fault)
+pub(crate) fn failing<S: Store>(t: &Fixture<S>, fault: Fault) -> FaultyStore<S> {
+    FaultyStore::new(t.store.clone(), t.env.clone(), move |_| fault)
 }
 
 /// A store that injects one fault into every call of one verb.
-pub(crate) fn failing_at<S: Store>(t: &Fixture<S>, verb: Verb, fault: Fault) -> Faulty<S> {
-    Faulty::new(t.store.clone(), t.env.clone(), move |call| if call.verb == verb { fault } else { Fault::None })
+pub(crate) fn failing_at<S: Store>(t: &Fixture<S>, verb: BucketVerb, fault: Fault) -> FaultyStore<S> {
+    FaultyStore::new(t.store.clone(), t.env.clone(), move |call| if call.verb == verb { fault } else { Fault::None })
 }
 
 /// A store that applies every write late, after the caller has seen a timeout.
-pub(crate) fn late<S: Store>(t: &Fixture<S>) -> Faulty<S> {
-    failing_at(t, Verb::Put, Fault::Late(Duration::from_millis(300)))
+pub(crate) fn late<S: Store>(t: &Fixture<S>) -> FaultyStore<S> {
+    failing_at(t, BucketVerb::Put, Fault::Late(Duration::from_millis(300)))
 }
 
 /// Waits until the store has applied its late writes.
-pub(crate) async fn arrived<S: Store, T: Store>(t: &Fixture<S>, faulty: &Faulty<T>) {
+pub(crate) async fn arrived<S: Store, T: Store>(t: &Fixture<S>, faulty: &FaultyStore<T>) {
     eventually(&t.env, "the late writes have arrived", || async { (faulty.late_writes() == 0).then_some(()) }).await;
 }
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use coordproto::api::requests::Storage;
-use coordproto::slot::Retention;
-use engine::broker::{Access, Cluster, Member, Settings};
+use coordproto::jetstream::requests::StorageType;
+use coordproto::slot::RetentionSettings;
+use engine::broker::{Access, ClusterMember, ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
-use engine::jetstream::{Jetstream, Options};
-use engine::lease::{Config, Leases};
+use engine::jetstream::{ConnectionOptions, Jetstream};
+use engine::lease::{LeaseConfig, Leases};
 use engine::slots;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ pub struct Brokers {
     /// The clock and the randomness.
     pub env: Env,
     /// The brokers. Dropping this kills them.
-    pub cluster: Cluster,
+    pub cluster: EmbeddedCluster,
     admin: async_nats::Client,
     system: async_nats::Client,
 }
@@ -37,20 +37,21 @@ pub struct Brokers {
 impl Brokers {
     /// Starts this many members and waits until they serve.
     pub async fn start(members: u8) -> Brokers {
-        Brokers::start_with(Settings { ready_within: SERVE_WITHIN, ..Settings::new(members) }).await
+        Brokers::start_with(ClusterOptions { ready_within: SERVE_WITHIN, ..ClusterOptions::new(members) }).await
     }
 
     /// Starts this many members with links that a test can cut, and waits until they serve.
     pub async fn start_with_links(members: u8) -> (Brokers, Network) {
         let links = Network::new(&Env::system()).expect("a thread");
-        let settings = Settings { routes: links.routes(), ready_within: SERVE_WITHIN, ..Settings::new(members) };
+        let settings =
+            ClusterOptions { routes: links.routes(), ready_within: SERVE_WITHIN, ..ClusterOptions::new(members) };
         (Brokers::start_with(settings).await, links)
     }
 
     /// Starts a cluster with these settings and waits until it serves.
-    pub async fn start_with(settings: Settings) -> Brokers {
+    pub async fn start_with(settings: ClusterOptions) -> Brokers {
         let env = Env::system();
-        let cluster = Cluster::start(settings, env.clone()).await.expect("the brokers start");
+        let cluster = EmbeddedCluster::start(settings, env.clone()).await.expect("the brokers start");
         let connected = async |access: &Access| {
             eventually(&env, "the test's own connection", || async {
                 let options = access.connect_options().await.expect("credentials");
@@ -65,67 +66,67 @@ impl Brokers {
     }
 
     /// The members.
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[ClusterMember] {
         self.cluster.members()
     }
 
     /// A store whose connection moves to another member when it fails.
-    pub async fn store(&self) -> Nats {
+    pub async fn store(&self) -> NatsStore {
         let access = self.cluster.access();
         let options = access.connect_options().await.expect("credentials");
         self.connect(access.urls(), options).await.expect("connected")
     }
 
     /// A store connected to this member only.
-    pub async fn store_at(&self, member: &Member) -> Nats {
+    pub async fn store_at(&self, member: &ClusterMember) -> NatsStore {
         self.try_store_at(member).await.expect("connected")
     }
 
     /// Like [`Brokers::store_at`], but `None` when the member refuses the connection.
-    pub async fn try_store_at(&self, member: &Member) -> Option<Nats> {
+    pub async fn try_store_at(&self, member: &ClusterMember) -> Option<NatsStore> {
         self.try_store_through(member.client_url()).await
     }
 
     /// A store connected to this address only. `None` when the connection fails.
-    pub async fn try_store_through(&self, url: String) -> Option<Nats> {
+    pub async fn try_store_through(&self, url: String) -> Option<NatsStore> {
         let options = self.cluster.access().connect_options().await.expect("credentials").ignore_discovered_servers();
         self.connect(&[url], options).await
     }
 
-    async fn connect(&self, urls: &[String], options: async_nats::ConnectOptions) -> Option<Nats> {
-        let named = Options::named("test");
+    async fn connect(&self, urls: &[String], options: async_nats::ConnectOptions) -> Option<NatsStore> {
+        let named = ConnectionOptions::named("test");
         let jetstream = Box::pin(Jetstream::connect(self.env.clone(), urls, options, named)).await;
-        Some(Nats::new(jetstream.ok()?, Storage::File))
+        Some(NatsStore::new(jetstream.ok()?, StorageType::File))
     }
 
     /// Settings for records in buckets whose names begin with `prefix`, replicated on every member.
-    pub fn settings(&self, prefix: &str) -> slots::Settings {
+    pub fn settings(&self, prefix: &str) -> slots::BucketSettings {
         let replicas = u8::try_from(self.members().len()).expect("a handful of members");
-        slots::Settings { prefix: prefix.to_owned(), replicas, retention: Retention::default() }
+        slots::BucketSettings { prefix: prefix.to_owned(), replicas, retention: RetentionSettings::default() }
     }
 
     /// Lease configuration for buckets whose names begin with `prefix`, replicated on every member, with this lease TTL.
-    pub fn config(&self, prefix: &str, ttl: Duration) -> Config {
+    pub fn config(&self, prefix: &str, ttl: Duration) -> LeaseConfig {
         let replicas = u8::try_from(self.members().len()).expect("a few members");
-        Config { prefix: prefix.to_owned(), lease_ttl: ttl, replicas }
+        LeaseConfig { prefix: prefix.to_owned(), lease_ttl: ttl, replicas }
     }
 
     /// Leases over `store`.
-    pub async fn leases(&self, store: &Nats, config: &Config) -> Leases<Nats> {
+    pub async fn leases(&self, store: &NatsStore, config: &LeaseConfig) -> Leases<NatsStore> {
         Leases::open(self.env.clone(), store, config).await.expect("the buckets open")
     }
 
     /// Starts the stopped members with their data, and waits until the whole cluster serves.
     pub async fn start_the_rest(&self) {
         let down = self.members().iter().filter(|member| !member.is_running());
-        for started in join_all(down.map(Member::start)).await {
+        for started in join_all(down.map(ClusterMember::start)).await {
             started.expect("the member starts");
         }
         self.cluster.ready(SERVE_WITHIN).await.expect("the cluster serves");
     }
 
     /// The member that leads a stream.
-    pub async fn leader(&self, stream: &str) -> &Member {
+    pub async fn leader(&self, stream: &str) -> &ClusterMember {
         eventually(&self.env, &format!("{stream} has a leader"), || async {
             let info = self.ask(&format!("STREAM.INFO.{stream}"), &json!({})).await?;
             let name = info["cluster"]["leader"].as_str().filter(|name| !name.is_empty())?;
@@ -135,7 +136,7 @@ impl Brokers {
     }
 
     /// The members that hold a replica of a stream, its leader first.
-    pub async fn replicas(&self, stream: &str) -> Vec<&Member> {
+    pub async fn replicas(&self, stream: &str) -> Vec<&ClusterMember> {
         eventually(&self.env, &format!("{stream} has a leader"), || async {
             let info = self.ask(&format!("STREAM.INFO.{stream}"), &json!({})).await?;
             let leader = info["cluster"]["leader"].as_str()?;
@@ -152,7 +153,7 @@ impl Brokers {
     }
 
     /// Makes `member` the leader of a stream.
-    pub async fn lead(&self, stream: &str, member: &Member) {
+    pub async fn lead(&self, stream: &str, member: &ClusterMember) {
         let preferred = json!({"placement": {"preferred": member.name()}});
         eventually(&self.env, &format!("{} leads {stream}", member.name()), || async {
             let leads = self.leader(stream).await.name() == member.name();
@@ -176,14 +177,14 @@ impl Brokers {
     }
 
     /// The member that runs the only consumer of a stream. `None` without a reply, or with any other number of consumers.
-    pub async fn consumer_member(&self, stream: &str) -> Option<&Member> {
+    pub async fn consumer_member(&self, stream: &str) -> Option<&ClusterMember> {
         let list = self.ask(&format!("CONSUMER.LIST.{stream}"), &json!({})).await?;
         let [consumer] = &list["consumers"].as_array()?[..] else { return None };
         self.members().iter().find(|member| consumer["cluster"]["leader"] == member.name())
     }
 
     /// The leader of the cluster's metadata, which places streams and consumers.
-    pub async fn meta_leader(&self) -> &Member {
+    pub async fn meta_leader(&self) -> &ClusterMember {
         eventually(&self.env, "the metadata have a leader", || async {
             let told = self.every_server("JSZ").await;
             let leader = told.iter().find_map(|server| server["data"]["meta_cluster"]["leader"].as_str())?;
@@ -202,7 +203,7 @@ impl Brokers {
 
     /// The members that answer for a stream in its leader's name without leading. Only their replies list the leader among
     /// the replicas.
-    pub async fn answering_beside_the_leader(&self, stream: &str) -> Vec<&Member> {
+    pub async fn answering_beside_the_leader(&self, stream: &str) -> Vec<&ClusterMember> {
         let told = answers(&self.env, &self.admin, format!("$JS.API.STREAM.INFO.{stream}"), self.members().len()).await;
         let listed = told.iter().map(|info| {
             let replicas = info["cluster"]["replicas"].as_array().into_iter().flatten();

@@ -7,15 +7,15 @@ use std::mem::take;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::key::{Class, Resource};
-use coordproto::slot::Retention;
+use coordproto::key::{KeyClass, Resource};
+use coordproto::slot::RetentionSettings;
 use engine::env::Env;
-use engine::lease::{Claim, Config, Lease, LeaseRequest, Leases, Refusal};
-use engine::slots::Settings;
-use engine::store::counting::Calls;
-use engine::store::faulty::{Call, Fault, Verb};
+use engine::lease::{LeaseClaim, LeaseConfig, LeaseRequest, Leases, Refusal, Tenure};
+use engine::slots::BucketSettings;
+use engine::store::counting::RequestCounts;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault};
 use engine::store::listing::LIST_WITHIN;
-use engine::store::{Bucket, Listing, ReadConsistency, Store, Watch};
+use engine::store::{Bucket, BucketWatch, Listing, ReadConsistency, Store};
 use futures_util::FutureExt;
 use kit::Wait;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -68,7 +68,7 @@ impl<S: Store> Fixture<S> {
 
     /// Expects these request counts.
     #[track_caller]
-    pub fn costs(&self, made: Calls, want: Calls) {
+    pub fn costs(&self, made: RequestCounts, want: RequestCounts) {
         assert!(!self.counts || made == want, "{made:?}, not {want:?}");
     }
 
@@ -84,13 +84,13 @@ impl<S: Store> Fixture<S> {
     }
 
     /// The configuration of this case's leases.
-    pub fn config(&self) -> Config {
-        Config { prefix: self.prefix.clone(), replicas: self.replicas, ..Config::default() }
+    pub fn config(&self) -> LeaseConfig {
+        LeaseConfig { prefix: self.prefix.clone(), replicas: self.replicas, ..LeaseConfig::default() }
     }
 
     /// The settings of this case's record families.
-    pub fn settings(&self) -> Settings {
-        Settings { prefix: self.prefix.clone(), replicas: self.replicas, retention: Retention::default() }
+    pub fn settings(&self) -> BucketSettings {
+        BucketSettings { prefix: self.prefix.clone(), replicas: self.replicas, retention: RetentionSettings::default() }
     }
 
     /// Leases with the default configuration.
@@ -100,16 +100,16 @@ impl<S: Store> Fixture<S> {
 
     /// Leases with this TTL.
     pub async fn leases_of(&self, lease_ttl: Duration) -> Leases<S> {
-        self.leases_with(Config { lease_ttl, ..self.config() }).await
+        self.leases_with(LeaseConfig { lease_ttl, ..self.config() }).await
     }
 
     /// Leases with this configuration.
-    pub async fn leases_with(&self, config: Config) -> Leases<S> {
+    pub async fn leases_with(&self, config: LeaseConfig) -> Leases<S> {
         self.leases_on(&self.store, config).await
     }
 
     /// Leases on another store, such as one with faults.
-    pub async fn leases_on<T: Store>(&self, store: &T, config: Config) -> Leases<T> {
+    pub async fn leases_on<T: Store>(&self, store: &T, config: LeaseConfig) -> Leases<T> {
         Leases::open(self.env.clone(), store, &config).await.expect("the buckets open")
     }
 }
@@ -123,9 +123,9 @@ where
 }
 
 /// Makes the first batch get of a listing stale.
-pub(crate) fn behind_once() -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
+pub(crate) fn behind_once() -> impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static {
     let mut behind = true;
-    move |call| if call.verb == Verb::Copy && take(&mut behind) { Fault::Stale } else { Fault::None }
+    move |call| if call.verb == BucketVerb::Copy && take(&mut behind) { Fault::Stale } else { Fault::None }
 }
 
 thread_local! {
@@ -167,8 +167,8 @@ pub fn resource(name: &str) -> Resource {
 }
 
 /// A class with a valid name.
-pub fn class(name: &str) -> Class {
-    Class::parse(name).expect("a good class")
+pub fn class(name: &str) -> KeyClass {
+    KeyClass::parse(name).expect("a good class")
 }
 
 /// A bucket's keys of a class, proved by the leader's index.
@@ -183,7 +183,7 @@ pub async fn list<B: Bucket>(bucket: &B, class_name: &str) -> Result<Listing, Un
 ///
 /// # Errors
 /// Unknown.
-pub async fn watch<B: Bucket>(bucket: &B, class_name: &str) -> Result<Watch<B::KeyScan>, Unknown> {
+pub async fn watch<B: Bucket>(bucket: &B, class_name: &str) -> Result<BucketWatch<B::KeyScan>, Unknown> {
     bucket.watch(&class(class_name).filter(), bucket.env().now() + LIST_WITHIN).await
 }
 
@@ -193,17 +193,17 @@ pub fn terms<S: Store>(leases: &Leases<S>, name: &str, owner: &str) -> LeaseRequ
 }
 
 /// Claims a lease, and expects success.
-pub async fn held<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Lease {
+pub async fn held<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Tenure {
     match leases.claim(terms).await.expect("a definite answer") {
-        Claim::Held(lease) => lease,
-        Claim::Refused(refusal) => panic!("{} for {}: refused: {refusal}", terms.resource, terms.owner),
+        LeaseClaim::Held(lease) => lease,
+        LeaseClaim::Refused(refusal) => panic!("{} for {}: refused: {refusal}", terms.resource, terms.owner),
     }
 }
 
 /// Claims a lease, and expects a refusal.
 pub async fn refused<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Refusal {
     match leases.claim(terms).await.expect("a definite answer") {
-        Claim::Held(lease) => panic!("{} for {}: held at epoch {}", terms.resource, terms.owner, lease.epoch()),
-        Claim::Refused(refusal) => refusal,
+        LeaseClaim::Held(lease) => panic!("{} for {}: held at epoch {}", terms.resource, terms.owner, lease.epoch()),
+        LeaseClaim::Refused(refusal) => refusal,
     }
 }

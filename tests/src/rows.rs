@@ -4,21 +4,21 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
 use coordproto::key::Key;
 use coordproto::slot::Slot;
-use engine::store::counting::Counting;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::{Bucket, Expect, Put, Store, Write};
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent};
 
 use crate::Fixture;
 
 /// A store with the same fault in every call.
-pub(crate) fn faulty<S: Store>(t: &Fixture<S>, fault: Fault) -> Faulty<S> {
-    Faulty::new(t.store.clone(), t.env.clone(), move |_| fault)
+pub(crate) fn faulty<S: Store>(t: &Fixture<S>, fault: Fault) -> FaultyStore<S> {
+    FaultyStore::new(t.store.clone(), t.env.clone(), move |_| fault)
 }
 
 /// A store that loses every read request.
-pub(crate) fn unreadable<S: Store>(t: &Fixture<S>) -> Faulty<S> {
-    Faulty::new(t.store.clone(), t.env.clone(), |call: &Call<'_>| match call.verb {
-        Verb::Read => Fault::DropRequest,
+pub(crate) fn unreadable<S: Store>(t: &Fixture<S>) -> FaultyStore<S> {
+    FaultyStore::new(t.store.clone(), t.env.clone(), |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Read => Fault::DropRequest,
         _ => Fault::None,
     })
 }
@@ -31,9 +31,9 @@ pub(crate) async fn bucket<S: Store>(t: &Fixture<S>, slot: &Slot) -> S::Bucket {
 /// Writes a value that no build would write.
 pub(crate) async fn stored<B: Bucket>(bucket: &B, key: &str, value: impl Into<Bytes>) -> u64 {
     let key = Key::parse(key).expect("a key");
-    match bucket.put(&key, Write::Value(value.into()), Expect::Any).await.expect("a definite answer") {
-        Put::Stored(revision) => revision,
-        Put::Conflict(found) => panic!("{found:?}"),
+    match bucket.put(&key, WriteContent::Value(value.into()), ExpectedRevision::Any).await.expect("a definite answer") {
+        PutAnswer::Stored(revision) => revision,
+        PutAnswer::Conflict(found) => panic!("{found:?}"),
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn refused<T>(answer: Result<T, Error>) -> &'static str {
     }
 }
 
-pub(crate) fn unasked<S: Store>(store: &Counting<S>) {
+pub(crate) fn unasked<S: Store>(store: &CountingStore<S>) {
     assert_eq!(store.take().total(), 0, "what is refused is refused before anything is asked");
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use coordproto::answer::Error;
 use coordproto::key::Key;
 use engine::env::Instant;
-use engine::store::{Bucket, Condition, Sent, Write};
+use engine::store::{Bucket, SendReply, WriteCondition, WriteContent};
 
 /// The counters of a store.
 #[derive(Default)]
@@ -50,10 +50,10 @@ impl kit::Hooks for Watched {
         &self,
         below: &impl Bucket,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> Result<Sent, Error> {
+    ) -> Result<SendReply, Error> {
         if self.wasteful {
             let _call = self.call();
             below.last(key, 0, by).await?;

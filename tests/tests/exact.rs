@@ -16,15 +16,15 @@ use coordproto::slot::LEASES;
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
 use engine::Coordination;
-use engine::coordination::Options;
+use engine::coordination::CoordinationOptions;
 use engine::env::Env;
-use engine::jetstream::{Jetstream, Meter};
-use engine::lease::{Claim, Config, Lease, LeaseRequest, Leases, Release, Renew};
-use engine::slots::Settings;
-use engine::slots::budgets::{Budgets, Caps, Gate};
+use engine::jetstream::{CostMeter, Jetstream};
+use engine::lease::{LeaseClaim, LeaseConfig, LeaseRequest, Leases, ReleaseAnswer, RenewAnswer, Tenure};
+use engine::slots::BucketSettings;
+use engine::slots::budgets::{Budgets, Caps, ChargeDecision};
 use engine::store::listing::LIST_WITHIN;
-use engine::store::nats::Nats;
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::store::nats::NatsStore;
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join, join_all};
 use kit::Hooked;
 use tests::exact::{Counts, Row, differences, parse, render};
@@ -108,14 +108,14 @@ static ALLOCATOR: Counting = Counting;
 /// The sources of the counts. The meter sees only the operation's own task. The connection and the store see all tasks.
 struct Gauge {
     jetstream: Jetstream,
-    store: Hooked<Nats, Watched>,
+    store: Hooked<NatsStore, Watched>,
 }
 
 impl Gauge {
     /// Runs `work` as one operation, and returns its cost. Everything, the connection included, runs on this thread.
     async fn counted<T>(&self, work: impl Future<Output = T>) -> (T, Counts) {
         let (stats, rounds, allocated) = (self.jetstream.stats(), self.store.hooks.rounds(), ALLOCATED.get());
-        let (output, cost) = Meter::measure(work).await;
+        let (output, cost) = CostMeter::measure(work).await;
         let allocated = ALLOCATED.get() - allocated;
         let (all, rounds) = (self.jetstream.stats().since(&stats), self.store.hooks.rounds() - rounds);
         let (bytes_out, bytes_in) = (cost.bytes_out.max(all.bytes_out), cost.bytes_in.max(all.bytes_in));
@@ -158,7 +158,7 @@ impl Found {
 }
 
 /// Measures every operation of the table.
-async fn count(env: &Env, nats: &Nats, watched: Watched, config: Config) -> Vec<Row> {
+async fn count(env: &Env, nats: &NatsStore, watched: Watched, config: LeaseConfig) -> Vec<Row> {
     let gauge = &Gauge { jetstream: nats.jetstream().clone(), store: Hooked::new(nats.clone(), watched) };
     let store = &gauge.store;
     let mut found = Found::nothing(gauge).await;
@@ -168,7 +168,7 @@ async fn count(env: &Env, nats: &Nats, watched: Watched, config: Config) -> Vec<
     let bucket = store.open(&spec).await.expect("the bucket opens");
     let others: Vec<Resource> = (0..SEATS).map(other).collect();
     for _ in 0..WRITTEN / SEATS {
-        join_all(others.iter().map(|seat| stored(&bucket, seat, Expect::Any))).await;
+        join_all(others.iter().map(|seat| stored(&bucket, seat, ExpectedRevision::Any))).await;
     }
     // Runs first, because later listings of this class also read the markers of released seats.
     many(&mut found, gauge, &leases).await;
@@ -178,7 +178,8 @@ async fn count(env: &Env, nats: &Nats, watched: Watched, config: Config) -> Vec<
     }
     Box::pin(tenures(&mut found, gauge, &leases, &peer)).await;
     records(&mut found, gauge, &bucket).await;
-    let settings = Settings { prefix: config.prefix.clone(), replicas: config.replicas, retention: Default::default() };
+    let settings =
+        BucketSettings { prefix: config.prefix.clone(), replicas: config.replicas, retention: Default::default() };
     let budgets = Budgets::open(store, &settings).await.expect("the bucket opens");
     Box::pin(charges(&mut found, gauge, env, &budgets)).await;
     Box::pin(bursts(&mut found, gauge, &leases, &peer)).await;
@@ -193,20 +194,20 @@ fn other(n: usize) -> Resource {
     resource(&format!("other:s{n:02}"))
 }
 
-async fn stored<B: Bucket>(bucket: &B, seat: &Resource, expect: Expect) -> u64 {
-    match bucket.put(seat.key(), Write::Value(Bytes::from_static(b"a value")), expect).await {
-        Ok(Put::Stored(revision)) => revision,
+async fn stored<B: Bucket>(bucket: &B, seat: &Resource, expect: ExpectedRevision) -> u64 {
+    match bucket.put(seat.key(), WriteContent::Value(Bytes::from_static(b"a value")), expect).await {
+        Ok(PutAnswer::Stored(revision)) => revision,
         other => panic!("not stored: {other:?}"),
     }
 }
 
 async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>, peer: &Leases<S>) {
-    let mut all: Vec<Lease> = Vec::new();
+    let mut all: Vec<Tenure> = Vec::new();
     let of = |n: usize, owner: &str| terms(leases, &format!("seat:c{n:02}"), owner);
     found
         .of("claim a seat, fresh", async |n| {
             let (claim, counts) = gauge.counted(leases.claim(&of(n, "n1:1"))).await;
-            let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
+            let Ok(LeaseClaim::Held(lease)) = claim else { panic!("{claim:?}") };
             all.push(lease);
             counts
         })
@@ -214,7 +215,7 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>,
     found
         .of("renew a seat", async |n| {
             let (renewed, counts) = gauge.counted(leases.renew(&all[n])).await;
-            assert_eq!(renewed, Ok(Renew::Extended));
+            assert_eq!(renewed, Ok(RenewAnswer::Extended));
             counts
         })
         .await;
@@ -222,7 +223,7 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>,
         found
             .of(operation, async |n| {
                 let (claim, counts) = gauge.counted(peer.claim(&of(n, "n2:1"))).await;
-                assert!(matches!(claim, Ok(Claim::Refused(_))), "{claim:?}");
+                assert!(matches!(claim, Ok(LeaseClaim::Refused(_))), "{claim:?}");
                 counts
             })
             .await;
@@ -237,7 +238,7 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>,
     found
         .of("release a seat", async |n| {
             let (released, counts) = gauge.counted(leases.release(&all[n])).await;
-            assert_eq!(released, Ok(Release::Released));
+            assert_eq!(released, Ok(ReleaseAnswer::Released));
             counts
         })
         .await;
@@ -246,13 +247,13 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>,
             let seat = all[n].resource();
             peer.expect_release(seat, leases.take_known_release(seat).expect("it has just been released"));
             let (claim, counts) = gauge.counted(peer.claim(&of(n, "n2:1"))).await;
-            let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
+            let Ok(LeaseClaim::Held(lease)) = claim else { panic!("{claim:?}") };
             all[n] = lease;
             counts
         })
         .await;
     for lease in &all {
-        assert_eq!(peer.release(lease).await, Ok(Release::Released));
+        assert_eq!(peer.release(lease).await, Ok(ReleaseAnswer::Released));
     }
     found
         .of("claim a seat, a peer has released it", async |n| claim_and_release(gauge, leases, of(n, "n1:1")).await)
@@ -262,8 +263,8 @@ async fn tenures<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>,
 /// The cost of a claim that is granted. The lease is released afterwards.
 async fn claim_and_release<S: Store>(gauge: &Gauge, leases: &Leases<S>, terms: LeaseRequest) -> Counts {
     let (claim, counts) = gauge.counted(leases.claim(&terms)).await;
-    let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
-    assert_eq!(leases.release(&lease).await, Ok(Release::Released));
+    let Ok(LeaseClaim::Held(lease)) = claim else { panic!("{claim:?}") };
+    assert_eq!(leases.release(&lease).await, Ok(ReleaseAnswer::Released));
     counts
 }
 
@@ -275,12 +276,12 @@ async fn locks<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
 }
 
 /// From the start of a release until both the release and the waiter of another process have their answers.
-async fn handovers(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Config) {
+async fn handovers(found: &mut Found, gauge: &Gauge, store: &NatsStore, config: &LeaseConfig) {
     let env = gauge.jetstream.env();
-    let Config { prefix, lease_ttl, replicas } = config.clone();
+    let LeaseConfig { prefix, lease_ttl, replicas } = config.clone();
     let mut processes = Vec::new();
     for node in ["n1", "n2"] {
-        let options = Options { node: Some(node.to_owned()), prefix: prefix.clone(), replicas, lease_ttl };
+        let options = CoordinationOptions { node: Some(node.to_owned()), prefix: prefix.clone(), replicas, lease_ttl };
         processes.push(Box::pin(Coordination::open(env.clone(), store, options)).await.expect("the buckets open"));
     }
     let uncounted = found.counting;
@@ -306,9 +307,9 @@ async fn handovers(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Conf
 }
 
 /// What a program calls. Each includes the work of the engine's tasks, whose order decides the allocations.
-async fn calls_of_the_guide(found: &mut Found, gauge: &Gauge, store: &Nats, config: &Config) {
-    let Config { prefix, lease_ttl, replicas } = config.clone();
-    let options = Options { node: Some("n3".to_owned()), prefix, replicas, lease_ttl };
+async fn calls_of_the_guide(found: &mut Found, gauge: &Gauge, store: &NatsStore, config: &LeaseConfig) {
+    let LeaseConfig { prefix, lease_ttl, replicas } = config.clone();
+    let options = CoordinationOptions { node: Some("n3".to_owned()), prefix, replicas, lease_ttl };
     let opened = Box::pin(Coordination::open(gauge.jetstream.env().clone(), store, options)).await;
     let program = opened.expect("the buckets open");
     let uncounted = found.counting;
@@ -365,7 +366,7 @@ async fn many<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
     found
         .of("renew 100 seats in a burst", async |_| {
             let (renewals, counts) = gauge.counted(leases.renew_all(&all)).await;
-            assert!(renewals.iter().all(|renewal| renewal.answer == Ok(Renew::Extended)));
+            assert!(renewals.iter().all(|renewal| renewal.answer == Ok(RenewAnswer::Extended)));
             counts
         })
         .await;
@@ -379,7 +380,7 @@ async fn many<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>) {
         .await;
     found
         .of("list 100 seats, proved by a renewal", async |_| {
-            assert_eq!(leases.renew(&all[0]).await, Ok(Renew::Extended));
+            assert_eq!(leases.renew(&all[0]).await, Ok(RenewAnswer::Extended));
             let proved = ReadConsistency::Quorum(leases.barrier(&all[0]));
             let (listed, counts) = gauge.counted(leases.list(&seats, &proved)).await;
             assert_eq!(listed.map(|listed| listed.len()), Ok(SEATS));
@@ -395,8 +396,8 @@ async fn bursts<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>, 
         held(leases, &terms(leases, &format!("seat:e{burst:02}-{owner}"), owner)).await;
         let (claims, counts) = gauge.counted(leases.claim_all(&requests)).await;
         let release = async |claim| {
-            let Ok(Claim::Held(lease)) = claim else { panic!("{claim:?}") };
-            assert_eq!(leases.release(&lease).await, Ok(Release::Released));
+            let Ok(LeaseClaim::Held(lease)) = claim else { panic!("{claim:?}") };
+            assert_eq!(leases.release(&lease).await, Ok(ReleaseAnswer::Released));
         };
         join_all(claims.into_iter().map(release)).await;
         counts
@@ -407,13 +408,15 @@ async fn bursts<S: Store>(found: &mut Found, gauge: &Gauge, leases: &Leases<S>, 
 
 async fn records<B: Bucket>(found: &mut Found, gauge: &Gauge, bucket: &B) {
     let (over, plain) = (other(0), other(1));
-    let mut revision = stored(bucket, &over, Expect::Any).await;
+    let mut revision = stored(bucket, &over, ExpectedRevision::Any).await;
     found
-        .of("put a record, whatever stands there", async |_| gauge.counted(stored(bucket, &plain, Expect::Any)).await.1)
+        .of("put a record, whatever stands there", async |_| {
+            gauge.counted(stored(bucket, &plain, ExpectedRevision::Any)).await.1
+        })
         .await;
     found
         .of("put a record over a revision", async |_| {
-            let (stored, counts) = gauge.counted(stored(bucket, &over, Expect::At(revision))).await;
+            let (stored, counts) = gauge.counted(stored(bucket, &over, ExpectedRevision::At(revision))).await;
             revision = stored;
             counts
         })
@@ -444,13 +447,13 @@ async fn charges<S: Store>(found: &mut Found, gauge: &Gauge, env: &Env, budgets:
     found
         .repeated(CHARGES, "charge a seat and its company", async |_| {
             let (charge, counts) = gauge.counted(budgets.charge("alpha", 10_000, &windows, &caps, at)).await;
-            assert!(matches!(charge, Ok(charge) if charge.gate == Gate::Admitted));
+            assert!(matches!(charge, Ok(charge) if charge.gate == ChargeDecision::Admitted));
             counts
         })
         .await;
 }
 
-async fn brokers() -> (Brokers, Nats, Config) {
+async fn brokers() -> (Brokers, NatsStore, LeaseConfig) {
     let brokers = Brokers::start(1).await;
     let store = brokers.store().await;
     // A TTL longer than the whole test.
@@ -510,9 +513,11 @@ async fn mirror_takes_less_than_twice_the_bytes_of_its_records() {
         let write = async |seats: &[Resource]| {
             // A request's timeout includes its wait behind the others, which is long on a busy machine.
             for seats in seats.chunks(AT_ONCE) {
-                let puts = seats.iter().map(|seat| writer.put(seat.key(), Write::Value(value.clone()), Expect::Any));
+                let puts = seats
+                    .iter()
+                    .map(|seat| writer.put(seat.key(), WriteContent::Value(value.clone()), ExpectedRevision::Any));
                 for put in join_all(puts).await {
-                    assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+                    assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
                 }
             }
         };
@@ -549,10 +554,10 @@ async fn a_held_seat_takes_less_than_a_kibibyte() {
     }
     // Renewals need memory once, for those in flight. It does not grow with the number of seats.
     for burst in all.chunks_mut(AT_ONCE) {
-        assert!(leases.renew_all(burst).await.iter().all(|renewal| renewal.answer == Ok(Renew::Extended)));
+        assert!(leases.renew_all(burst).await.iter().all(|renewal| renewal.answer == Ok(RenewAnswer::Extended)));
     }
     let each = (LIVE.get() - before) / live(HELD);
     println!("a held seat takes {each} bytes");
-    assert!(each >= live(size_of::<Lease>()), "{each} bytes: less than a lease is in size");
+    assert!(each >= live(size_of::<Tenure>()), "{each} bytes: less than a lease is in size");
     assert!(each <= SEAT_BYTES, "a held seat takes {each} bytes");
 }

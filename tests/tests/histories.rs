@@ -10,13 +10,13 @@ use coordproto::answer::{Error, Landing};
 use coordproto::key::Key;
 use engine::env::Env;
 use engine::store::create::create;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::store::modify::{Begin, Step, modify};
-use engine::store::outcome::{Change, Create};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
+use engine::store::modify::{FirstRequest, ModifyStep, modify};
+use engine::store::outcome::{ChangeAnswer, CreateAnswer};
 use engine::store::remove::remove;
 use engine::store::replace::replace;
-use engine::store::{Bucket, BucketSpec, Store, Write};
+use engine::store::{Bucket, BucketSpec, Store, WriteContent};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::runtime::Builder;
@@ -42,16 +42,16 @@ fn told<T>(answer: Result<T, Error>, is_stored: impl Fn(&T) -> bool) -> Told {
     }
 }
 
-fn fault(draws: &Env, call: &Call<'_>) -> Fault {
+fn fault(draws: &Env, call: &BucketCall<'_>) -> Fault {
     let wait = draws.jitter(MS * 600);
     match (call.verb, draws.below(30)) {
-        (Verb::Put, 0 | 1) => Fault::Refused,
-        (Verb::Put, 2) => Fault::RefusedAsNewer,
-        (Verb::Put, 3 | 4) => Fault::RefusedEarly(wait),
-        (Verb::Put, 5) => Fault::InProcess,
-        (Verb::Put, 6) => Fault::Late(wait),
-        (Verb::Put | Verb::Read, 7) => Fault::DropReply,
-        (Verb::Put | Verb::Read, 8) => Fault::Delay(wait),
+        (BucketVerb::Put, 0 | 1) => Fault::Refused,
+        (BucketVerb::Put, 2) => Fault::RefusedAsNewer,
+        (BucketVerb::Put, 3 | 4) => Fault::RefusedEarly(wait),
+        (BucketVerb::Put, 5) => Fault::InProcess,
+        (BucketVerb::Put, 6) => Fault::Late(wait),
+        (BucketVerb::Put | BucketVerb::Read, 7) => Fault::DropReply,
+        (BucketVerb::Put | BucketVerb::Read, 8) => Fault::Delay(wait),
         _ => Fault::None,
     }
 }
@@ -59,8 +59,8 @@ fn fault(draws: &Env, call: &Call<'_>) -> Fault {
 /// Three processes write one key. Every write leaves its number in the value, and every value keeps the numbers before it.
 async fn history(seed: u64) -> Result<(), String> {
     let (env, draws, key) = (Env::seeded(seed), Env::seeded(seed ^ 77), Key::parse("a").expect("a key"));
-    let store = Memory::new(env.clone());
-    let faulty = Faulty::new(store.clone(), env.clone(), move |call| fault(&draws, call));
+    let store = MemoryStore::new(env.clone());
+    let faulty = FaultyStore::new(store.clone(), env.clone(), move |call| fault(&draws, call));
     let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
     let answers: Arc<Mutex<HashMap<u64, Told>>> = Arc::default();
     let processes = (0..3_u64).map(|process| {
@@ -75,12 +75,14 @@ async fn history(seed: u64) -> Result<(), String> {
                     Bytes::from(format!("{stands}{number} "))
                 };
                 let answer = match env.below(4) {
-                    0 => told(create(&bucket, key, appended(None)).await, |told| matches!(told, Create::Created(_))),
+                    0 => told(create(&bucket, key, appended(None)).await, |told| {
+                        matches!(told, CreateAnswer::Created(_))
+                    }),
                     1 => match bucket.get(key).await {
                         Ok(Some(read)) => {
-                            let write = Write::Value(appended(read.value.as_ref()));
+                            let write = WriteContent::Value(appended(read.value.as_ref()));
                             let replaced = replace(&bucket, key, write, read.revision).await;
-                            told(replaced, |told| matches!(told, Change::Applied(_)))
+                            told(replaced, |told| matches!(told, ChangeAnswer::Applied(_)))
                         }
                         _ => Told::NotStored,
                     },
@@ -88,14 +90,15 @@ async fn history(seed: u64) -> Result<(), String> {
                         Ok(Some(read)) if read.value.is_some() => {
                             let removed = remove(&bucket, key, read.revision).await.map_err(Error::from);
                             // A removal leaves no number.
-                            let _checked = told(removed, |told| matches!(told, Change::Applied(_)));
+                            let _checked = told(removed, |told| matches!(told, ChangeAnswer::Applied(_)));
                             continue;
                         }
                         _ => continue,
                     },
                     _ => {
-                        let put = |stands: Option<&Bytes>| Ok(Step::Put(Write::Value(appended(stands)), ()));
-                        told(modify(&bucket, key, Begin::Reading, ("append", "a"), put).await, |()| true)
+                        let put =
+                            |stands: Option<&Bytes>| Ok(ModifyStep::Put(WriteContent::Value(appended(stands)), ()));
+                        told(modify(&bucket, key, FirstRequest::Reading, ("append", "a"), put).await, |()| true)
                     }
                 };
                 answers.lock().insert(number, answer);

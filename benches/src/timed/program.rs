@@ -37,7 +37,7 @@ impl Program {
     }
 
     pub(super) async fn connect(access: Access, prefix: &str) -> Outcome<Program> {
-        let coordination = engine::connect_to(access).prefix(prefix).leases_only().await?;
+        let coordination = engine::connect_to(access).prefix(prefix).await?;
         Ok(Program { coordination, budget: None, observer: None, group: None })
     }
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use engine::broker::{Cluster, Member, Settings};
+use engine::broker::{ClusterMember, ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
 use futures_util::future::try_join;
 
@@ -73,15 +73,16 @@ struct Stand {
     sides: [Side; 2],
     brokers: Vec<u32>,
     // Last, so that the workers end first.
-    _cluster: Cluster,
+    _cluster: EmbeddedCluster,
 }
 
 impl Stand {
     async fn open(env: &Env, programs: [&Path; 2], rows: &[Row]) -> Result<Stand, String> {
         let members = rows[0].members;
-        let cluster = Cluster::start(Settings::new(members), env.clone()).await;
+        let cluster = EmbeddedCluster::start(ClusterOptions::new(members), env.clone()).await;
         let cluster = cluster.map_err(|error| format!("start the brokers: {error}"))?;
-        let brokers = cluster.members().iter().map(Member::pid).collect::<Option<_>>().ok_or("a broker has ended")?;
+        let brokers =
+            cluster.members().iter().map(ClusterMember::pid).collect::<Option<_>>().ok_or("a broker has ended")?;
         // Both workers connect to the first member, which will lead every stream.
         let urls = cluster.access().exposed();
         let url = urls.split(',').next().unwrap_or_default();

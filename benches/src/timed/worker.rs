@@ -7,18 +7,18 @@ use std::error::Error;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::api::requests::Storage;
-use coordproto::key::{Class, Resource};
+use coordproto::jetstream::requests::StorageType;
+use coordproto::key::{KeyClass, Resource};
 use coordproto::lease::LeaseRequest;
-use coordproto::slot::{LEASES, Retention};
+use coordproto::slot::{LEASES, RetentionSettings};
 use coordproto::window::{Windows, Zone};
 use engine::broker::{Access, Tls};
 use engine::env::Env;
-use engine::jetstream::{Jetstream, Options};
-use engine::lease::{Claim, Config, Lease, Leases, Release, Renew};
+use engine::jetstream::{ConnectionOptions, Jetstream};
+use engine::lease::{LeaseClaim, LeaseConfig, Leases, ReleaseAnswer, RenewAnswer, Tenure};
 use engine::slots::budgets::{Budgets, Caps};
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::store::nats::{NatsBucket, NatsStore};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use engine::{slots, tasks};
 use jiff::Timestamp;
 
@@ -68,7 +68,7 @@ async fn next_line() -> std::io::Result<String> {
 
 struct Worker {
     site: Site,
-    store: Nats,
+    store: NatsStore,
     fleets: HashMap<usize, Fleet>,
     planted: Planted,
 }
@@ -104,34 +104,34 @@ impl Planted {
 struct Site {
     env: Env,
     access: Access,
-    config: Config,
+    config: LeaseConfig,
 }
 
 /// Buckets of their own, with a number of held seats.
 struct Fleet {
     site: Site,
-    leases: Leases<Nats>,
-    held: Vec<Lease>,
+    leases: Leases<NatsStore>,
+    held: Vec<Tenure>,
     /// How many seats were ever claimed.
     claimed: usize,
     bucket: NatsBucket,
     record: Resource,
     revision: u64,
-    budgets: Option<(Budgets<Nats>, Windows)>,
+    budgets: Option<(Budgets<NatsStore>, Windows)>,
     /// Connections that have never listed.
-    readers: Vec<Leases<Nats>>,
+    readers: Vec<Leases<NatsStore>>,
     program: Option<Program>,
 }
 
 impl Site {
-    async fn connect(&self) -> Outcome<Nats> {
+    async fn connect(&self) -> Outcome<NatsStore> {
         let options = self.access.connect_options().await?;
-        let named = Options::named("bench");
+        let named = ConnectionOptions::named("bench");
         let jetstream = Box::pin(Jetstream::connect(self.env.clone(), self.access.urls(), options, named)).await?;
-        Ok(Nats::new(jetstream, Storage::File))
+        Ok(NatsStore::new(jetstream, StorageType::File))
     }
 
-    async fn leases(&self, store: &Nats) -> Outcome<Leases<Nats>> {
+    async fn leases(&self, store: &NatsStore) -> Outcome<Leases<NatsStore>> {
         Ok(Box::pin(Leases::open(self.env.clone(), store, &self.config)).await?)
     }
 }
@@ -139,7 +139,7 @@ impl Site {
 impl Worker {
     async fn connect(line: &str) -> Outcome<Worker> {
         let [url, prefix, replicas] = words(line)?;
-        let config = Config { prefix: prefix.into(), lease_ttl: TTL, replicas: replicas.parse()? };
+        let config = LeaseConfig { prefix: prefix.into(), lease_ttl: TTL, replicas: replicas.parse()? };
         let site = Site { env: Env::system(), access: Access::external(url, None, Tls::default())?, config };
         Ok(Worker { store: site.connect().await?, site, fleets: HashMap::new(), planted: Planted::default() })
     }
@@ -168,7 +168,7 @@ impl Worker {
 }
 
 impl Fleet {
-    async fn open(mut site: Site, store: &Nats, seats: usize) -> Outcome<Fleet> {
+    async fn open(mut site: Site, store: &NatsStore, seats: usize) -> Outcome<Fleet> {
         site.config.prefix += &seats.to_string();
         let leases = site.leases(store).await?;
         let bucket = store.open(&BucketSpec::of(&LEASES, &site.config.prefix, TTL, site.config.replicas)).await?;
@@ -198,7 +198,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    async fn prepare(&mut self, store: &Nats, operation: &str, times: usize) -> Outcome {
+    async fn prepare(&mut self, store: &NatsStore, operation: &str, times: usize) -> Outcome {
         match operation {
             "list-first" => {
                 self.readers.clear();
@@ -213,7 +213,7 @@ impl Fleet {
             "charge" if self.budgets.is_none() => {
                 let prefix = self.site.config.prefix.clone();
                 let replicas = self.site.config.replicas;
-                let settings = slots::Settings { prefix, replicas, retention: Retention::default() };
+                let settings = slots::BucketSettings { prefix, replicas, retention: RetentionSettings::default() };
                 let windows = Windows::at(instant()?, &Zone::parse("timezone", "Europe/Berlin")?)?;
                 self.budgets = Some((Budgets::open(store, &settings).await?, windows));
             }
@@ -237,16 +237,16 @@ impl Fleet {
         match operation {
             "claim-release" => {
                 let lease = self.claim("seat:free").await?;
-                same(self.leases.release(&lease).await?, Release::Released)
+                same(self.leases.release(&lease).await?, ReleaseAnswer::Released)
             }
             "claim-fresh" => self.claim_fresh(1).await.map(drop),
             "claim-fresh-100" => self.claim_fresh(100).await.map(drop),
-            "renew" => same(self.leases.renew(&self.held[0]).await?, Renew::Extended),
+            "renew" => same(self.leases.renew(&self.held[0]).await?, RenewAnswer::Extended),
             "renew-all" => self.renew_all(&self.held).await,
             "list" | "list-again" => self.list(&self.leases, &ReadConsistency::Leader).await,
             "list-first" => self.list(self.readers.get(turn).ok_or("not prepared")?, &ReadConsistency::Leader).await,
             "list-quorum" => {
-                same(self.leases.renew(&self.held[0]).await?, Renew::Extended)?;
+                same(self.leases.renew(&self.held[0]).await?, RenewAnswer::Extended)?;
                 self.list(&self.leases, &ReadConsistency::Quorum(self.leases.barrier(&self.held[0]))).await
             }
             "charge" => {
@@ -262,11 +262,11 @@ impl Fleet {
         }
     }
 
-    async fn claim(&self, seat: &str) -> Outcome<Lease> {
+    async fn claim(&self, seat: &str) -> Outcome<Tenure> {
         granted(self.leases.claim(&request(seat)?).await?)
     }
 
-    async fn claim_fresh(&mut self, count: usize) -> Outcome<Vec<Lease>> {
+    async fn claim_fresh(&mut self, count: usize) -> Outcome<Vec<Tenure>> {
         let seats: Vec<String> = (self.claimed..self.claimed + count).map(|n| format!("seat:s{n:05}")).collect();
         self.claimed += count;
         if let [seat] = &seats[..] {
@@ -276,20 +276,24 @@ impl Fleet {
         self.leases.claim_all(&requests).await.into_iter().map(|claim| granted(claim?)).collect()
     }
 
-    async fn renew_all(&self, held: &[Lease]) -> Outcome {
-        self.leases.renew_all(held).await.into_iter().try_for_each(|renewal| same(renewal.answer?, Renew::Extended))
+    async fn renew_all(&self, held: &[Tenure]) -> Outcome {
+        self.leases
+            .renew_all(held)
+            .await
+            .into_iter()
+            .try_for_each(|renewal| same(renewal.answer?, RenewAnswer::Extended))
     }
 
-    async fn list(&self, reader: &Leases<Nats>, certified: &ReadConsistency) -> Outcome {
-        same(reader.list(&Class::seat(), certified).await?.len(), self.held.len())
+    async fn list(&self, reader: &Leases<NatsStore>, certified: &ReadConsistency) -> Outcome {
+        same(reader.list(&KeyClass::seat(), certified).await?.len(), self.held.len())
     }
 
     async fn put(&mut self) -> Outcome {
-        let value = Write::Value(Bytes::from_static(b"a value"));
-        match self.bucket.put(self.record.key(), value, Expect::At(self.revision)).await? {
-            Put::Stored(revision) => self.revision = revision,
+        let value = WriteContent::Value(Bytes::from_static(b"a value"));
+        match self.bucket.put(self.record.key(), value, ExpectedRevision::At(self.revision)).await? {
+            PutAnswer::Stored(revision) => self.revision = revision,
             // A member can refuse a write that the leader stores. This process is the only writer.
-            Put::Conflict(Some(version)) if version.revision > self.revision => self.revision = version.revision,
+            PutAnswer::Conflict(Some(version)) if version.revision > self.revision => self.revision = version.revision,
             other => return Err(format!("not stored: {other:?}").into()),
         }
         Ok(())
@@ -300,9 +304,9 @@ fn request(seat: &str) -> Outcome<LeaseRequest> {
     Ok(LeaseRequest::new(Resource::parse(seat)?, OWNER, TTL))
 }
 
-fn granted(claim: Claim) -> Outcome<Lease> {
+fn granted(claim: LeaseClaim) -> Outcome<Tenure> {
     match claim {
-        Claim::Held(lease) => Ok(lease),
+        LeaseClaim::Held(lease) => Ok(lease),
         other => Err(format!("a seat was not granted: {other:?}").into()),
     }
 }
@@ -323,14 +327,14 @@ pub(super) fn same<T: PartialEq + std::fmt::Debug>(found: T, expected: T) -> Out
 #[cfg(test)]
 mod tests {
     mod brokers {
-        use engine::broker::{Cluster, Settings};
+        use engine::broker::{ClusterOptions, EmbeddedCluster};
 
         use super::super::*;
         use crate::timed::rows::ROWS;
 
         #[tokio::test]
         async fn worker_runs_every_row_and_fails_on_a_wrong_listing() {
-            let cluster = Cluster::start(Settings::new(1), Env::seeded(1)).await.unwrap();
+            let cluster = EmbeddedCluster::start(ClusterOptions::new(1), Env::seeded(1)).await.unwrap();
             let mut worker = Worker::connect(&format!("{} test 1", cluster.access().exposed())).await.unwrap();
             for row in ROWS {
                 for step in ["prepare", "run"] {

@@ -1,7 +1,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::tally::{Verdict, used};
+use crate::tally::{ChargeVerdict, used};
 use crate::window::Zone;
 
 const NOON: &str = "2026-09-23T12:00:00Z";
@@ -14,13 +14,13 @@ fn windows(now: &str) -> Windows {
     Windows::at(instant(now), &Zone::parse("timezone", "UTC").unwrap()).unwrap()
 }
 
-fn item(tokens: u64, month: u64) -> Item {
+fn item(tokens: u64, month: u64) -> PendingCharge {
     let ceilings = Ceilings::parse([("month", month)]).unwrap();
-    Item { tokens, windows: windows(NOON), check: Some((ceilings, instant(NOON))) }
+    PendingCharge { tokens, windows: windows(NOON), check: Some((ceilings, instant(NOON))) }
 }
 
-fn batch(sender: u64, number: u64, since: u64, items: &[Item]) -> Batch {
-    Batch { sender, number, since, items: items.to_vec() }
+fn batch(sender: u64, number: u64, since: u64, items: &[PendingCharge]) -> ChargeBatch {
+    ChargeBatch { sender, number, since, items: items.to_vec() }
 }
 
 /// A record and its revision, written by [`count`].
@@ -31,7 +31,7 @@ struct Stored {
 }
 
 impl Stored {
-    fn write_at(&mut self, now: &str, batches: &[&Batch]) -> Vec<Reply> {
+    fn write_at(&mut self, now: &str, batches: &[&ChargeBatch]) -> Vec<BatchReply> {
         let named = batches.iter().map(|batch| (*batch, true));
         let (written, replies) = count(self.record.as_ref(), self.revision, instant(now), named, |_, _| {});
         if let Some(written) = written {
@@ -41,7 +41,7 @@ impl Stored {
         replies
     }
 
-    fn write(&mut self, batches: &[&Batch]) -> Vec<Reply> {
+    fn write(&mut self, batches: &[&ChargeBatch]) -> Vec<BatchReply> {
         self.write_at(NOON, batches)
     }
 
@@ -50,9 +50,9 @@ impl Stored {
     }
 }
 
-fn verdicts(reply: &Reply, batch: &Batch) -> Vec<bool> {
-    let Reply::Counted { before, .. } = reply else { panic!("{reply:?}") };
-    judge(*before, &batch.items).iter().map(|charged| charged.verdict == Verdict::Admitted).collect()
+fn verdicts(reply: &BatchReply, batch: &ChargeBatch) -> Vec<bool> {
+    let BatchReply::Counted { before, .. } = reply else { panic!("{reply:?}") };
+    judge(*before, &batch.items).iter().map(|charged| charged.verdict == ChargeVerdict::Admitted).collect()
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn earlier_batch_of_a_sender_is_never_counted_after_a_later_one() {
     let mut stored = Stored::default();
     let (old, new) = (batch(1, 1, 0, &[item(1, 9)]), batch(1, 2, 0, &[item(2, 9)]));
     stored.write(&[&new]);
-    assert_eq!(stored.write(&[&old]), [Reply::Forgotten]);
+    assert_eq!(stored.write(&[&old]), [BatchReply::Forgotten]);
     assert_eq!(stored.month(), 2);
 }
 
@@ -89,10 +89,10 @@ fn forgotten_batch_is_never_counted_again() {
     stored.write_at(after, &[&later]);
     let batches = &stored.record.as_ref().unwrap().batches;
     assert_eq!((batches.last.len(), batches.forgotten), (1, 1), "the first is too old");
-    assert_eq!(stored.write_at(after, &[&one]), [Reply::Forgotten]);
+    assert_eq!(stored.write_at(after, &[&one]), [BatchReply::Forgotten]);
     // The sender has read the record since, so its next batch is new.
     let next = batch(1, 2, 2, &[item(4, 9)]);
-    assert!(matches!(stored.write_at(after, &[&next])[..], [Reply::Counted { .. }]));
+    assert!(matches!(stored.write_at(after, &[&next])[..], [BatchReply::Counted { .. }]));
     assert_eq!(stored.month(), 7);
 }
 
@@ -100,7 +100,7 @@ fn forgotten_batch_is_never_counted_again() {
 fn record_names_a_bounded_number_of_batches() {
     let mut stored = Stored::default();
     for number in 0..3 {
-        let senders: Vec<Batch> =
+        let senders: Vec<ChargeBatch> =
             (0..1000).map(|sender| batch(1 + number * 1000 + sender, 1, stored.revision, &[item(1, 9)])).collect();
         stored.write(&senders.iter().collect::<Vec<_>>());
     }
@@ -115,10 +115,10 @@ fn verdict_is_unknown_once_a_window_has_ended() {
     {
         let mut stored = Stored::default();
         stored.write(&[&batch(1, 1, 0, &[item(5, 9)])]);
-        let next = batch(2, 1, 0, &[Item { windows: windows(later), ..item(7, 9) }]);
+        let next = batch(2, 1, 0, &[PendingCharge { windows: windows(later), ..item(7, 9) }]);
         stored.write(&[&next]);
         let again = stored.write(&[&batch(1, 1, 0, &[item(5, 9)])]);
-        assert_eq!(matches!(again[..], [Reply::Counted { .. }]), known, "{later}: {again:?}");
+        assert_eq!(matches!(again[..], [BatchReply::Counted { .. }]), known, "{later}: {again:?}");
     }
 }
 
@@ -137,10 +137,10 @@ fn refusal_in_a_batch_counts_nothing() {
 #[test]
 fn message_with_a_label_of_another_period_is_refused() {
     let sent = serde_json::to_string(&batch(1, 1, 0, &[item(5, 5)])).unwrap();
-    let back: Batch = serde_json::from_str(&sent).unwrap();
+    let back: ChargeBatch = serde_json::from_str(&sent).unwrap();
     assert_eq!(back.items[0].windows[Period::Month].label, windows(NOON)[Period::Month].label);
     let swapped = sent.replace("\"2026-W39\"", "\"2026-09-23\"");
-    let error = serde_json::from_str::<Batch>(&swapped).unwrap_err().to_string();
+    let error = serde_json::from_str::<ChargeBatch>(&swapped).unwrap_err().to_string();
     assert!(error.contains("2026-09-23 is no week"), "{error}");
 }
 
@@ -153,8 +153,8 @@ proptest! {
         steps in proptest::collection::vec((0..4_usize, any::<prop::sample::Index>(), 0..40_i64, any::<bool>()), 1..150),
     ) {
         let mut stored = Stored::default();
-        let mut copies: Vec<Batch> = Vec::new();
-        let mut counted: Vec<(Batch, Option<u64>)> = Vec::new();
+        let mut copies: Vec<ChargeBatch> = Vec::new();
+        let mut counted: Vec<(ChargeBatch, Option<u64>)> = Vec::new();
         let (mut numbers, mut second) = ([0_u64; 4], 0);
         for (sender, chosen, wait, makes) in steps {
             if makes || copies.is_empty() {
@@ -165,13 +165,13 @@ proptest! {
             second += wait;
             let now = instant("2026-09-23T00:00:00Z").saturating_add(jiff::SignedDuration::from_secs(second)).unwrap();
             let from = chosen.index(copies.len());
-            let set: Vec<Batch> = copies[from..].iter().take(3).cloned().collect();
+            let set: Vec<ChargeBatch> = copies[from..].iter().take(3).cloned().collect();
             let spent = stored.record.as_ref().map(|record| record.slots.month.spent);
             let replies = stored.write_at(&now.to_string(), &set.iter().collect::<Vec<_>>());
             let mut sum = spent.unwrap_or(0);
             for (batch, reply) in set.iter().zip(replies) {
                 let earlier = counted.iter().find(|(earlier, _)| earlier == batch);
-                let Reply::Counted { before, .. } = reply else { continue };
+                let BatchReply::Counted { before, .. } = reply else { continue };
                 let before = before.map(|slots| slots.month.spent);
                 if let Some((_, first)) = earlier {
                     prop_assert_eq!(before.unwrap_or(0), first.unwrap_or(0));
@@ -193,8 +193,8 @@ fn batch_that_no_process_had_is_counted_whatever_was_forgotten() {
     stored.write(&[&batch(1, 1, 0, &[item(1, 9)])]);
     let later = instant(NOON) + jiff::SignedDuration::from_secs(NAMED_S + 1);
     stored.write_at(&later.to_string(), &[&batch(2, 1, 1, &[item(1, 9)])]);
-    assert_eq!(stored.write(&[&batch(3, 1, 0, &[item(1, 9)])]), [Reply::Forgotten]);
+    assert_eq!(stored.write(&[&batch(3, 1, 0, &[item(1, 9)])]), [BatchReply::Forgotten]);
     let own = batch(3, 1, u64::MAX, &[item(1, 9)]);
-    assert!(matches!(stored.write(&[&own])[0], Reply::Counted { .. }));
+    assert!(matches!(stored.write(&[&own])[0], BatchReply::Counted { .. }));
     assert_eq!(stored.month(), 3);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Span, SpanRelativeTo};
 
-use super::{Invalid, may_be_thousands};
+use super::{InvalidInput, may_be_thousands};
 
 /// Keeps sums below 2^63 nanoseconds, so that a start plus a duration cannot overflow.
 const MOST: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -17,7 +17,7 @@ const FORM: &str = "write a number and a unit, such as 500ms, 90s, 1m30s, 1.5h, 
 ///
 /// # Errors
 /// A missing or unknown unit, an ambiguous spelling, a negative duration, or more than 100 years.
-pub fn duration(text: &str) -> Result<Duration, Invalid> {
+pub fn duration(text: &str) -> Result<Duration, InvalidInput> {
     match unbounded(text)? {
         duration if duration <= MOST => Ok(duration),
         _ => Err(too_long()),
@@ -28,21 +28,21 @@ pub fn duration(text: &str) -> Result<Duration, Invalid> {
 ///
 /// # Errors
 /// A missing or unknown unit, an ambiguous spelling, or a negative duration.
-pub fn capped_duration(text: &str) -> Result<Duration, Invalid> {
+pub fn capped_duration(text: &str) -> Result<Duration, InvalidInput> {
     Ok(unbounded(text)?.min(MOST))
 }
 
-fn unbounded(text: &str) -> Result<Duration, Invalid> {
+fn unbounded(text: &str) -> Result<Duration, InvalidInput> {
     let text = text.trim();
     if text == "0" {
         return Ok(Duration::ZERO);
     }
     refuse_ambiguous(text)?;
     let duration = Duration::try_from(signed(&text.to_ascii_lowercase())?);
-    duration.map_err(|_| Invalid::new("the duration is negative; write it without a sign"))
+    duration.map_err(|_| InvalidInput::new("the duration is negative; write it without a sign"))
 }
 
-fn signed(text: &str) -> Result<SignedDuration, Invalid> {
+fn signed(text: &str) -> Result<SignedDuration, InvalidInput> {
     if let Ok(signed) = text.parse() {
         return Ok(signed);
     }
@@ -53,32 +53,32 @@ fn signed(text: &str) -> Result<SignedDuration, Invalid> {
             _ if text.contains(['.', ',']) && text.contains(['d', 'w']) => "days and weeks take no fraction",
             _ => "this is no duration, or one of more than 100 years",
         };
-        return Err(Invalid::new(format!("{cause}; {FORM}")));
+        return Err(InvalidInput::new(format!("{cause}; {FORM}")));
     };
     if span.get_years() != 0 || span.get_months() != 0 {
-        return Err(Invalid::new("months and years have no fixed length; write days, such as 30d"));
+        return Err(InvalidInput::new("months and years have no fixed length; write days, such as 30d"));
     }
     span.to_duration(SpanRelativeTo::days_are_24_hours()).map_err(|_| too_long())
 }
 
-fn too_long() -> Invalid {
-    Invalid::new("a duration is at most 100 years")
+fn too_long() -> InvalidInput {
+    InvalidInput::new("a duration is at most 100 years")
 }
 
 /// jiff takes a comma for a decimal mark. Other tools take `M` for months.
-fn refuse_ambiguous(text: &str) -> Result<(), Invalid> {
+fn refuse_ambiguous(text: &str) -> Result<(), InvalidInput> {
     let is_digit = |letter: char| letter.is_ascii_digit();
     if let Some((before, after)) = text.rsplit_once(',') {
         let whole = &before[before.trim_end_matches(is_digit).len()..];
         let rest = &after[..after.len() - after.trim_start_matches(is_digit).len()];
         if may_be_thousands(whole, rest) {
-            return Err(Invalid::ask(whole, ',', rest));
+            return Err(InvalidInput::ask(whole, ',', rest));
         }
     }
     let mut units = text.split(|letter: char| !letter.is_alphabetic());
     if !text.contains(['T', 't']) && units.any(|unit| unit == "M") {
         let rule = "M is ambiguous: write m for minutes, or days for months".to_owned();
-        return Err(Invalid { rule, ambiguous: true });
+        return Err(InvalidInput { rule, ambiguous: true });
     }
     Ok(())
 }

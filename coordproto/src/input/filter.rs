@@ -3,7 +3,7 @@
 //! It takes an unknown word for a module's name, and then logs only that module: `verbose` ends all logging.
 //! Tests: in this file.
 
-use super::Invalid;
+use super::InvalidInput;
 
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
@@ -11,21 +11,21 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 ///
 /// # Errors
 /// A word that stands alone and is no level, or a space between two parts.
-pub fn log_filter(text: &str) -> Result<String, Invalid> {
+pub fn log_filter(text: &str) -> Result<String, InvalidInput> {
     let directives: Vec<&str> = text.trim_end_matches(',').split(',').map(str::trim).collect();
     let is_level = |word: &str| LEVELS.iter().any(|level| level.eq_ignore_ascii_case(word));
     // A space for a comma, as in `info engine=debug`, makes a module's name that matches nothing.
     let has_space = |directive: &str| directive.split(['=', '[']).next().is_some_and(|module| module.contains(' '));
     if let Some(directive) = directives.iter().find(|directive| has_space(directive)) {
         let directive = crate::key::shortened(directive);
-        return Err(Invalid::new(format!("{directive:?} has a space; separate its parts with a comma")));
+        return Err(InvalidInput::new(format!("{directive:?} has a space; separate its parts with a comma")));
     }
     match directives.iter().find(|directive| !directive.contains(['=', '[']) && !is_level(directive)) {
         None => Ok(directives.join(",")),
         Some(word) => {
             let word = crate::key::shortened(word);
             let levels = LEVELS.join(", ");
-            Err(Invalid::new(format!("{word:?} is no level; write one of {levels}, or MODULE=LEVEL")))
+            Err(InvalidInput::new(format!("{word:?} is no level; write one of {levels}, or MODULE=LEVEL")))
         }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! The arithmetic is exact: no float is involved. Tests: in this file.
 
-use super::{Invalid, may_be_thousands};
+use super::{InvalidInput, may_be_thousands};
 
 const COUNT: &str = "write a whole number, such as 2500, 2_500 or 2.5k";
 const SIZE: &str = "write a size in bytes, or with a unit such as kB, MB, KiB, MiB or GiB";
@@ -12,18 +12,18 @@ const SEPARATORS: &str = "only _ separates thousands, and a point begins a fract
 ///
 /// # Errors
 /// An ambiguous spelling such as `500.000`, another separator than `_`, a fraction, an unknown unit, or more than 64 bits.
-pub fn count(text: &str) -> Result<u64, Invalid> {
+pub fn count(text: &str) -> Result<u64, InvalidInput> {
     let (number, unit) = split(text);
     let factor = match unit {
         "" => 1,
         "k" | "K" => 1_000,
         "M" => 1_000_000,
         "G" => 1_000_000_000,
-        _ => return Err(Invalid::new(COUNT)),
+        _ => return Err(InvalidInput::new(COUNT)),
     };
     match times(number, factor, COUNT)? {
         (count, true) => Ok(count),
-        (_, false) => Err(Invalid::new(format!("the number has a fraction; {COUNT}"))),
+        (_, false) => Err(InvalidInput::new(format!("the number has a fraction; {COUNT}"))),
     }
 }
 
@@ -31,15 +31,15 @@ pub fn count(text: &str) -> Result<u64, Invalid> {
 ///
 /// # Errors
 /// As [`count`].
-pub fn size(text: &str) -> Result<u64, Invalid> {
+pub fn size(text: &str) -> Result<u64, InvalidInput> {
     let (number, unit) = split(text);
     let unit = unit.to_ascii_lowercase();
     let prefix = if matches!(&*unit, "byte" | "bytes") { "" } else { unit.strip_suffix('b').unwrap_or(&unit) };
     let (letter, base) =
         prefix.strip_suffix('i').filter(|rest| !rest.is_empty()).map_or((prefix, 1_000), |l| (l, 1_024));
     let power = (0..).zip(["", "k", "m", "g", "t"]).find(|(_, known)| *known == letter);
-    match times(number, u128::pow(base, power.ok_or_else(|| Invalid::new(SIZE))?.0), SIZE)? {
-        (_, false) if letter.is_empty() => Err(Invalid::new(format!("the number has a fraction; {SIZE}"))),
+    match times(number, u128::pow(base, power.ok_or_else(|| InvalidInput::new(SIZE))?.0), SIZE)? {
+        (_, false) if letter.is_empty() => Err(InvalidInput::new(format!("the number has a fraction; {SIZE}"))),
         (size, _) => Ok(size),
     }
 }
@@ -64,9 +64,9 @@ fn split(text: &str) -> (&str, &str) {
 }
 
 /// The whole part of `number` times `factor`, and whether that is exact.
-fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), Invalid> {
+fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), InvalidInput> {
     if number.starts_with('-') {
-        return Err(Invalid::new(format!("the number is negative; {form}")));
+        return Err(InvalidInput::new(format!("the number is negative; {form}")));
     }
     let number = number.strip_prefix('+').unwrap_or(number).replace('_', "");
     let (mantissa, exponent) = number.split_once(['e', 'E']).map_or((&*number, None), |(m, e)| (m, Some(e)));
@@ -74,16 +74,16 @@ fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), Invalid>
     let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     let has_comma = mantissa.contains(',');
     if !is_digits(whole) || !is_digits(fraction) {
-        return Err(Invalid::new(format!("{form}; {SEPARATORS}")));
+        return Err(InvalidInput::new(format!("{form}; {SEPARATORS}")));
     }
     if exponent.is_none() && may_be_thousands(whole, fraction) {
-        return Err(Invalid::ask(whole, if has_comma { ',' } else { '.' }, fraction));
+        return Err(InvalidInput::ask(whole, if has_comma { ',' } else { '.' }, fraction));
     }
     if has_comma {
         let rule = format!("a comma in a number is ambiguous: {SEPARATORS}");
-        return Err(Invalid { rule, ambiguous: true });
+        return Err(InvalidInput { rule, ambiguous: true });
     }
-    let exponent = exponent.map_or(Ok(0), str::parse::<i16>).map_err(|_| Invalid::new(form))?;
+    let exponent = exponent.map_or(Ok(0), str::parse::<i16>).map_err(|_| InvalidInput::new(form))?;
     let fraction = fraction.trim_end_matches('0');
     let product = || {
         let digits = format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(factor)?;
@@ -93,7 +93,7 @@ fn times(number: &str, factor: u128, form: &str) -> Result<(u64, bool), Invalid>
             if shift < 0 { (digits / scale, digits % scale) } else { (digits.checked_mul(scale)?, 0) };
         Some((u64::try_from(product).ok()?, rest == 0))
     };
-    product().ok_or_else(|| Invalid::new(format!("the number has too many digits; the limit is {}", u64::MAX)))
+    product().ok_or_else(|| InvalidInput::new(format!("the number has too many digits; the limit is {}", u64::MAX)))
 }
 
 #[cfg(test)]

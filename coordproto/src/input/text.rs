@@ -10,7 +10,7 @@ const BOM: char = '\u{feff}';
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}, column {column}: {cause}")]
 #[non_exhaustive]
-pub struct Unreadable {
+pub struct UnreadableText {
     /// The line, from 1.
     pub line: usize,
     /// The character in that line, from 1.
@@ -23,7 +23,7 @@ pub struct Unreadable {
 ///
 /// # Errors
 /// The first place that is neither UTF-8 nor UTF-16 with a byte order mark, or holds a NUL.
-pub fn text(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
+pub fn text(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
     let text = decode(bytes)?;
     Ok(if text.contains("\r\n") { text.replace("\r\n", "\n").into() } else { text })
 }
@@ -32,7 +32,7 @@ pub fn text(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
 ///
 /// # Errors
 /// As [`text`].
-pub fn value(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
+pub fn value(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
     Ok(part(decode(bytes)?, trimmed))
 }
 
@@ -40,7 +40,7 @@ pub fn value(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
 ///
 /// # Errors
 /// As [`text`].
-pub fn secret(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
+pub fn secret(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
     Ok(part(decode(bytes)?, trimmed_if_one_line))
 }
 
@@ -64,12 +64,12 @@ fn part(text: Cow<'_, str>, cut: impl Fn(&str) -> &str) -> Cow<'_, str> {
 }
 
 /// UTF-32, and UTF-16 without a mark, can decode without an error. Their NULs give them away.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Unreadable> {
+fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     let is_flaw = |letter| letter == '\0' || (is_malformed && letter == char::REPLACEMENT_CHARACTER);
     let Some(at) = text.find(is_flaw) else { return Ok(text) };
     let before = &text[..at];
-    Err(Unreadable {
+    Err(UnreadableText {
         line: before.matches('\n').count() + 1,
         column: before.chars().rev().take_while(|letter| *letter != '\n').count() + 1,
         cause: if text[at..].starts_with('\0') {

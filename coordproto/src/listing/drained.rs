@@ -7,7 +7,7 @@
 //!
 //! Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: `listing/tests/drains.rs`.
 
-use super::{KEYS_MAX, StreamState, Version};
+use super::{KEYS_MAX, KeyVersion, StreamState};
 use crate::answer::Cause;
 use crate::key::Key;
 
@@ -39,7 +39,7 @@ pub fn goes_on(delivered: u64, counted: u64) -> Result<(), Cause> {
 #[derive(Clone, Debug)]
 pub struct FullScan {
     /// The delivered records in the order of revisions, removal markers included. A key written during the scan appears again.
-    pub entries: Vec<(Key, Version)>,
+    pub entries: Vec<(Key, KeyVersion)>,
     /// Delivered records whose keys are not valid here. Another writer made them.
     pub others: u64,
     /// The last sequence delivered; 0 for none.
@@ -54,7 +54,7 @@ impl FullScan {
     /// # Errors
     /// Stale, when the member had not reached `since` or the leader's last sequence. Garbage, when the number of keys differs
     /// from the leader's.
-    pub fn whole(mut self, since: u64) -> Result<Vec<(Key, Version)>, Cause> {
+    pub fn whole(mut self, since: u64) -> Result<Vec<(Key, KeyVersion)>, Cause> {
         // A write during the scan, or a leader that is behind: the two replies describe different states.
         for known in [since, self.after.last_seq] {
             if self.last < known {

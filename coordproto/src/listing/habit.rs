@@ -1,8 +1,8 @@
-//! Decides whether a [`Mirror`](super::Mirror) pays for a filter, from the filter's earlier listings.
+//! Decides whether a [`Mirror`](super::BucketMirror) pays for a filter, from the filter's earlier listings.
 //!
 //! Tests: in this file.
 
-use super::{Head, KEYS_MAX, StreamState};
+use super::{KEYS_MAX, StreamHead, StreamState};
 
 /// The fewest keys for a mirror. A smaller class costs little either way.
 const KEYS_LEAST: u64 = 32;
@@ -21,7 +21,7 @@ const CREDIT_MOST: u8 = 2;
 
 /// What the listings of one filter have shown.
 #[derive(Clone, Debug)]
-pub struct Habit {
+pub struct ListingHistory {
     /// The filter's keys and the stream's state at the last listing.
     keys: u64,
     stream: StreamState,
@@ -33,10 +33,10 @@ pub struct Habit {
     next_pause: u32,
 }
 
-impl Habit {
+impl ListingHistory {
     /// After the first listing, which found `keys` keys, removal markers included.
-    pub fn new(keys: u64, stream: StreamState) -> Habit {
-        Habit { keys, stream, credit: 1, pause: 0, next_pause: 1 }
+    pub fn new(keys: u64, stream: StreamState) -> ListingHistory {
+        ListingHistory { keys, stream, credit: 1, pause: 0, next_pause: 1 }
     }
 
     /// Records another listing.
@@ -60,7 +60,7 @@ impl Habit {
     }
 
     /// Whether the mirror still pays in this state of the stream.
-    pub fn admits(&self, head: &Head) -> bool {
+    pub fn admits(&self, head: &StreamHead) -> bool {
         let fits = head.bytes <= MIRROR_BYTES_MAX && head.stream.records <= KEYS_MAX;
         fits && (self.credit == CREDIT_MOST || self.is_few(self.stream.last_seq, head.stream.last_seq))
     }
@@ -89,15 +89,15 @@ impl Habit {
 mod tests {
     use jiff::Timestamp;
 
-    use super::super::Origin;
+    use super::super::StreamOrigin;
     use super::*;
 
     fn stream(last_seq: u64, records: u64) -> StreamState {
         StreamState { clock: Timestamp::UNIX_EPOCH, last_seq, records }
     }
 
-    fn head(last_seq: u64, bytes: u64) -> Head {
-        Head::new(stream(last_seq, 100), 1, bytes, Origin::default())
+    fn head(last_seq: u64, bytes: u64) -> StreamHead {
+        StreamHead::new(stream(last_seq, 100), 1, bytes, StreamOrigin::default())
     }
 
     #[test]
@@ -110,13 +110,13 @@ mod tests {
             (256, 256, true, true),
             (KEYS_MAX, KEYS_MAX + 1, false, false),
         ] {
-            assert_eq!(Habit::new(keys, stream(9, records)).is_due(by_quorum), is_due, "{keys} of {records}");
+            assert_eq!(ListingHistory::new(keys, stream(9, records)).is_due(by_quorum), is_due, "{keys} of {records}");
         }
     }
 
     #[test]
     fn mirror_survives_one_burst_of_writes_and_not_two() {
-        let mut habit = Habit::new(100, stream(100, 100));
+        let mut habit = ListingHistory::new(100, stream(100, 100));
         assert!(habit.admits(&head(150, 0)) && !habit.admits(&head(151, 0)));
         assert!(!habit.admits(&head(99, 0)), "the store went back");
         assert!(!habit.admits(&head(100, MIRROR_BYTES_MAX + 1)));
@@ -132,8 +132,8 @@ mod tests {
 
     #[test]
     fn pause_doubles_with_failures_until_a_mirror_answers() {
-        let mut habit = Habit::new(100, stream(100, 100));
-        let paused = |habit: &mut Habit| {
+        let mut habit = ListingHistory::new(100, stream(100, 100));
+        let paused = |habit: &mut ListingHistory| {
             habit.failed();
             habit.failed();
             (0..1_000).take_while(|_| !habit.is_due(false)).count()

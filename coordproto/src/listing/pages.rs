@@ -2,7 +2,7 @@
 //!
 //! Proof: "Pages of the index" in `docs/internals/listings.md`. Tests: in this file, and `tests/tests/cluster/sizes.rs`.
 
-use super::{Index, StreamState};
+use super::{KeyIndex, StreamState};
 use crate::answer::Cause;
 use crate::key::Key;
 
@@ -14,7 +14,7 @@ const OVERLAP: u64 = 1000;
 
 /// The pages of one index so far.
 #[derive(Debug, Default)]
-pub struct Pages {
+pub struct PagedIndex {
     keys: Vec<Key>,
     /// The pages cover every subject up to this one.
     covered: String,
@@ -22,13 +22,13 @@ pub struct Pages {
     steps_back: u32,
 }
 
-impl Pages {
+impl PagedIndex {
     /// The position of the next page among the sorted subjects.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Takes the page at [`Pages::offset`] of `total` subjects, which begin with `prefix`. Returns whether the index is complete.
+    /// Takes the page at [`PagedIndex::offset`] of `total` subjects, which begin with `prefix`. Returns whether the index is complete.
     ///
     /// # Errors
     /// More than [`PAGED_KEYS_MAX`] subjects, or a page too short for an overlap.
@@ -56,8 +56,8 @@ impl Pages {
     }
 
     /// Every key that existed from the first page to the last. `first` is the stream's state at the first page.
-    pub fn finish(self, first: StreamState) -> Index {
-        Index::of_keys(self.keys, first)
+    pub fn finish(self, first: StreamState) -> KeyIndex {
+        KeyIndex::of_keys(self.keys, first)
     }
 }
 
@@ -69,7 +69,7 @@ mod tests {
     fn pages_name_every_key_that_stays_while_earlier_ones_are_removed() {
         for removed_per_page in [0, 1, 999, 1000, 1001, 2500, 19_000] {
             let mut all = Vec::from_iter((0..20_000).map(|number| format!("b.k{number:05}")));
-            let mut pages = Pages::default();
+            let mut pages = PagedIndex::default();
             let is_complete = (0..30).any(|_| {
                 let page = Vec::from_iter(all.iter().skip(pages.offset() as usize).take(5000).map(String::as_str));
                 let is_complete = pages.take(&page, all.len() as u64, "b.").unwrap();
@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn short_page_and_too_many_keys_are_unknown() {
-        assert!(matches!(Pages::default().take(&["a"], 2, ""), Err(Cause::Garbage(_))));
-        assert!(matches!(Pages::default().take(&["a"], PAGED_KEYS_MAX + 1, ""), Err(Cause::TooMany { .. })));
+        assert!(matches!(PagedIndex::default().take(&["a"], 2, ""), Err(Cause::Garbage(_))));
+        assert!(matches!(PagedIndex::default().take(&["a"], PAGED_KEYS_MAX + 1, ""), Err(Cause::TooMany { .. })));
     }
 }

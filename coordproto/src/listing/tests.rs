@@ -5,19 +5,19 @@ mod mirrors;
 use proptest::prelude::*;
 
 use super::*;
-use crate::key::{Class, Resource};
+use crate::key::{KeyClass, Resource};
 
-fn version(revision: u64, value: Option<&'static str>) -> Version {
-    Version { revision, written: Timestamp::UNIX_EPOCH, value: value.map(|v| Bytes::from_static(v.as_bytes())) }
+fn version(revision: u64, value: Option<&'static str>) -> KeyVersion {
+    KeyVersion { revision, written: Timestamp::UNIX_EPOCH, value: value.map(|v| Bytes::from_static(v.as_bytes())) }
 }
 
 fn key(name: &str) -> Key {
     Resource::parse(&format!("seat:{name}")).unwrap().key().clone()
 }
 
-fn index(names: &[&str], last_seq: u64) -> Index {
+fn index(names: &[&str], last_seq: u64) -> KeyIndex {
     let stream = StreamState { clock: Timestamp::UNIX_EPOCH, last_seq, records: names.len() as u64 };
-    Index::of_keys(names.iter().map(|name| key(name)).collect(), stream)
+    KeyIndex::of_keys(names.iter().map(|name| key(name)).collect(), stream)
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn news_is_what_a_listing_does_not_tell_already() {
 
 #[test]
 fn lost_and_marked_keys_are_read_again() {
-    let mut collected = Collected::default();
+    let mut collected = CollectedRecords::default();
     collected.take(key("live"), version(1, Some("v")));
     collected.take(key("marked"), version(2, None));
     collected.take(key("gone"), version(3, None));
@@ -58,7 +58,7 @@ fn lost_and_marked_keys_are_read_again() {
 
 #[test]
 fn the_newest_revision_wins_whatever_order_it_came_in() {
-    let mut collected = Collected::default();
+    let mut collected = CollectedRecords::default();
     collected.take(key("k"), version(5, Some("new")));
     collected.take(key("k"), version(4, Some("old")));
     assert_eq!(collected.finish(&index(&["k"], 5)).live[0].1.revision, 5);
@@ -66,7 +66,7 @@ fn the_newest_revision_wins_whatever_order_it_came_in() {
 
 #[test]
 fn an_answer_older_than_the_pass_is_not_the_leaders() {
-    let mut collected = Collected::default();
+    let mut collected = CollectedRecords::default();
     collected.take(key("k"), version(5, None));
     let stale = collected.settle(&key("k"), Some(version(3, Some("old"))), &index(&["k"], 5));
     assert_eq!(stale, Err(Cause::Stale { answered: 3, known: 5 }));
@@ -74,7 +74,7 @@ fn an_answer_older_than_the_pass_is_not_the_leaders() {
 
 #[test]
 fn a_key_that_the_leader_no_longer_held_is_not_brought_back_by_a_replica_behind() {
-    let mut collected = Collected::default();
+    let mut collected = CollectedRecords::default();
     collected.take(key("purged"), version(7, Some("v")));
     collected.take(key("new"), version(9, Some("v")));
     let listed: Vec<_> = collected.finish(&index(&[], 8)).live.into_iter().map(|(key, _)| key).collect();
@@ -83,7 +83,7 @@ fn a_key_that_the_leader_no_longer_held_is_not_brought_back_by_a_replica_behind(
 
 #[test]
 fn of_several_copies_the_newest_revision_of_a_key_counts() {
-    let filter = Class::seat().filter();
+    let filter = KeyClass::seat().filter();
     let copies =
         |moved| vec![(key("b"), version(3, Some("old"))), (key("a"), version(1, Some("v"))), (key("b"), moved)];
     for (moved, rest) in [(version(9, Some("new")), Some(9)), (version(9, None), None)] {
@@ -102,7 +102,7 @@ fn of_several_copies_the_newest_revision_of_a_key_counts() {
 
 #[test]
 fn a_copy_is_proved_by_the_barrier_and_by_nothing_else() {
-    let filter = Class::seat().filter();
+    let filter = KeyClass::seat().filter();
     let (barrier, seat) = (Key::barrier(), key("a"));
     let copy = |barrier: Key, at| vec![(seat.clone(), version(4, Some("v"))), (barrier, version(at, Some("")))];
     assert_eq!(prove(&copy(barrier.clone(), 8), &barrier, 8), Ok(()));
@@ -113,7 +113,7 @@ fn a_copy_is_proved_by_the_barrier_and_by_nothing_else() {
     let twice = vec![(seat.clone(), version(4, Some("v"))), (seat.clone(), version(4, Some("v")))];
     assert_eq!(live(twice, &filter).len(), 1);
     assert_eq!(live(vec![(seat, version(4, None))], &filter), []);
-    assert_eq!(live(vec![(Key::barrier(), version(1, Some("")))], &Filter::every()), []);
+    assert_eq!(live(vec![(Key::barrier(), version(1, Some("")))], &KeyFilter::every()), []);
 }
 
 #[test]
@@ -183,16 +183,16 @@ impl Stream {
         StreamState { clock: Timestamp::UNIX_EPOCH, last_seq: self.last(), records: self.log.len() as u64 }
     }
 
-    fn index(&self) -> Index {
-        Index::of_keys(self.log.iter().map(|(_, key, _)| key.clone()).collect(), self.standing())
+    fn index(&self) -> KeyIndex {
+        KeyIndex::of_keys(self.log.iter().map(|(_, key, _)| key.clone()).collect(), self.standing())
     }
 
-    fn copy(&self, names: &[Key]) -> Vec<(Key, Version)> {
+    fn copy(&self, names: &[Key]) -> Vec<(Key, KeyVersion)> {
         let named = self.log.iter().filter(|(_, key, _)| names.contains(key));
         named.map(|(seq, key, live)| (key.clone(), version(*seq, live.then_some("v")))).collect()
     }
 
-    fn read(&self, key: &Key) -> Option<Version> {
+    fn read(&self, key: &Key) -> Option<KeyVersion> {
         self.copy(std::slice::from_ref(key)).pop().map(|(_, version)| version)
     }
 
@@ -220,15 +220,15 @@ enum Believed {
 /// A listing by a scan and the leader's index.
 struct Certifying {
     believed: Believed,
-    collected: Collected,
-    index: Index,
+    collected: CollectedRecords,
+    index: KeyIndex,
     unread: Vec<Key>,
     /// Keys reported gone, without proof.
     doubtful: Vec<Key>,
 }
 
 impl Certifying {
-    fn of(mut collected: Collected, index: Index, believed: Believed) -> Certifying {
+    fn of(mut collected: CollectedRecords, index: KeyIndex, believed: Believed) -> Certifying {
         let unread = if believed == Believed::KeyScan { Vec::new() } else { collected.to_read(&index) };
         Certifying { believed, collected, index, unread, doubtful: Vec::new() }
     }
@@ -266,7 +266,7 @@ impl Certifying {
         }
         self.copy(leader, leader);
         if self.believed == Believed::KeyScan {
-            self.index = Index::of_keys((0..KEYS).map(name).collect(), self.index.stream());
+            self.index = KeyIndex::of_keys((0..KEYS).map(name).collect(), self.index.stream());
         }
         Ok(self.collected.finish(&self.index).live.into_iter().map(|(key, _)| key).collect())
     }
@@ -279,7 +279,7 @@ fn play(events: &[Event], began: usize, lag: usize, believed: Believed) -> (Vec<
     // The leader's state at every event, which is also the state of a lagging member.
     let mut states = vec![stream.clone()];
     let mut throughout = None;
-    let (mut cursor, mut collected, mut index, mut certifying) = (0, Collected::default(), None, None);
+    let (mut cursor, mut collected, mut index, mut certifying) = (0, CollectedRecords::default(), None, None);
     for (at, event) in events.iter().enumerate() {
         if at >= began {
             throughout.get_or_insert_with(|| stream.live());
@@ -418,7 +418,7 @@ fn what_a_copy_lacks_is_what_the_index_names_beyond_it() {
 #[test]
 fn that_a_key_is_gone_is_nobodys_word_unless_the_index_could_not_know_it() {
     let index = index(&["a", "b", "c", "d", "e"], 10);
-    let mut collected = Collected::default();
+    let mut collected = CollectedRecords::default();
     collected.take(key("e"), version(14, None));
     let mut settle = |name: &str, answer| collected.settle(&key(name), answer, &index);
     assert_eq!(settle("a", Some(version(9, None))), Ok(false), "a removal that another write may have followed");

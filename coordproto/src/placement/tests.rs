@@ -7,13 +7,13 @@ fn id(number: usize) -> String {
 }
 
 /// Every second node is in zone a, and the first two have a GPU.
-fn node(number: usize) -> Node {
+fn node(number: usize) -> PlacementNode {
     let zone = if number.is_multiple_of(2) { "a" } else { "b" };
     let mut labels = BTreeMap::from([("zone".to_owned(), zone.to_owned())]);
     if number < 2 {
         labels.insert("gpu".to_owned(), "yes".to_owned());
     }
-    Node { roles: [SEATS.to_owned()].into(), labels, withdrawn: false, seats: None }
+    PlacementNode { roles: [SEATS.to_owned()].into(), labels, withdrawn: false, seats: None }
 }
 
 fn labelled(name: &str, value: &str) -> Placement {
@@ -24,8 +24,8 @@ fn labelled(name: &str, value: &str) -> Placement {
 fn obstacle_names_the_rule_that_decided() {
     let pinned = Placement { node: Some("n7".to_owned()), labels: BTreeMap::new() };
     let (zoned, any) = (labelled("zone", "c"), Placement::default());
-    let mut nodes = BTreeMap::from([(id(0), node(0)), ("broker".to_owned(), Node::default())]);
-    let why = |placement: &Placement, nodes: &BTreeMap<String, Node>| {
+    let mut nodes = BTreeMap::from([(id(0), node(0)), ("broker".to_owned(), PlacementNode::default())]);
+    let why = |placement: &Placement, nodes: &BTreeMap<String, PlacementNode>| {
         unplaceable([("s", placement)], nodes).map(|(_, why)| why).collect::<Vec<_>>()
     };
     assert_eq!(why(&any, &nodes), Vec::<String>::new());
@@ -41,7 +41,7 @@ fn obstacle_names_the_rule_that_decided() {
 #[test]
 fn shares_even_out_the_loads_and_leave_the_remainder_where_it_is() {
     let shares_of = |seats, loads: &[(usize, usize)]| {
-        shares(seats, &Vec::from_iter(loads.iter().map(|&(held, other)| Load { held, other })))
+        shares(seats, &Vec::from_iter(loads.iter().map(|&(held, other)| NodeLoad { held, other })))
     };
     assert_eq!(shares_of(7, &[(0, 0), (0, 0), (0, 0)]), [3, 2, 2]);
     assert_eq!(shares_of(7, &[(0, 0), (2, 0), (5, 0)]), [2, 2, 3]);

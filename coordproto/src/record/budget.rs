@@ -1,7 +1,7 @@
 //! The record of a scope's token budget: the spend in each window, and the time of the last refusal in it.
 //!
 //! A JSON object. Counters are integers up to 2^64 − 1. A record without one of the three slots is unknown, not a window
-//! without spend. The key names the scope, see [`Scope`].
+//! without spend. The key names the scope, see [`BudgetScope`].
 //!
 //! Tests: `budget/tests.rs`.
 
@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 
 use crate::answer::{BadArgument, Cause};
 use crate::key::Key;
-use crate::window::{ByPeriod, Label, Period};
+use crate::window::{ByPeriod, Period, WindowLabel};
 
 /// The key of the company's record. No seat's key equals it, since those start with [`SEAT`].
 const ORG: &str = "org";
@@ -25,56 +25,58 @@ const SEAT: &str = "seat:";
 
 /// The company or a seat.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Scope {
+pub enum BudgetScope {
     /// The company: all seats together, and spend outside any seat.
     Org,
     /// The seat with this handle.
     Seat(Box<str>),
 }
 
-impl Scope {
+impl BudgetScope {
     /// The key of its record: one segment.
     ///
     /// # Errors
     /// A handle that is empty or too long.
     pub fn key(&self) -> Result<Key, BadArgument> {
         match self {
-            Scope::Org => Key::from_segments("scope", ORG, once(ORG)),
-            Scope::Seat(handle) if handle.is_empty() => Err(BadArgument::new("seat", "", "a name cannot be empty")),
-            Scope::Seat(handle) => Key::from_segments("seat", handle, once(&*format!("{SEAT}{handle}"))),
+            BudgetScope::Org => Key::from_segments("scope", ORG, once(ORG)),
+            BudgetScope::Seat(handle) if handle.is_empty() => {
+                Err(BadArgument::new("seat", "", "a name cannot be empty"))
+            }
+            BudgetScope::Seat(handle) => Key::from_segments("seat", handle, once(&*format!("{SEAT}{handle}"))),
         }
     }
 
     /// The scope of the record at `key`; `None` for a key that no scope has.
-    pub fn of(key: &Key) -> Option<Scope> {
+    pub fn of(key: &Key) -> Option<BudgetScope> {
         let name = key.segments().next()?;
         let scope = match name.strip_prefix(SEAT) {
-            Some(handle) => Scope::Seat(handle.into()),
-            None => Scope::Org,
+            Some(handle) => BudgetScope::Seat(handle.into()),
+            None => BudgetScope::Org,
         };
         scope.key().is_ok_and(|own| own == *key).then_some(scope)
     }
 }
 
-impl fmt::Display for Scope {
+impl fmt::Display for BudgetScope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Scope::Org => f.write_str(ORG),
-            Scope::Seat(handle) => write!(f, "{SEAT}{handle}"),
+            BudgetScope::Org => f.write_str(ORG),
+            BudgetScope::Seat(handle) => write!(f, "{SEAT}{handle}"),
         }
     }
 }
 
 /// A record of the `budgets` bucket: the spend of one scope, the company or a seat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "Wire")]
+#[serde(try_from = "BudgetRecordWire")]
 pub struct BudgetRecord {
     /// One slot for each period.
     #[serde(flatten)]
-    pub slots: ByPeriod<Spend>,
+    pub slots: ByPeriod<WindowSpend>,
     /// The batches that the record has counted.
-    #[serde(skip_serializing_if = "Batches::is_empty")]
-    pub batches: Batches,
+    #[serde(skip_serializing_if = "CountedBatches::is_empty")]
+    pub batches: CountedBatches,
     /// Fields of newer builds, written back unchanged, because all builds share the record.
     #[serde(flatten)]
     pub newer: Map<String, Value>,
@@ -82,9 +84,9 @@ pub struct BudgetRecord {
 
 /// What has been spent in one window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Spend {
+pub struct WindowSpend {
     /// The window that the slot counts.
-    pub label: Label,
+    pub label: WindowLabel,
     /// Tokens spent in it, refused charges included.
     pub spent: u64,
     /// When the gate last refused a call in it, on that node's clock. Absent once a later charge was admitted.
@@ -92,31 +94,31 @@ pub struct Spend {
     pub refused_at: Option<Timestamp>,
 }
 
-impl Spend {
+impl WindowSpend {
     /// A window in which nothing has been spent.
-    pub fn none(label: Label) -> Spend {
-        Spend { label, spent: 0, refused_at: None }
+    pub fn none(label: WindowLabel) -> WindowSpend {
+        WindowSpend { label, spent: 0, refused_at: None }
     }
 }
 
 /// Which batches of charges a record contains, so that each counts once. See [`crate::batch`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Batches {
+pub struct CountedBatches {
     /// The process that counts for the others; 0 while few processes charge.
     #[serde(skip_serializing_if = "is_zero")]
     pub counter: u64,
     /// The last batch of each sender.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub last: Vec<Counted>,
+    pub last: Vec<CountedBatch>,
     /// The record no longer names all batches that replaced a revision before this one.
     #[serde(skip_serializing_if = "is_zero")]
     pub forgotten: u64,
 }
 
-impl Batches {
+impl CountedBatches {
     fn is_empty(&self) -> bool {
-        *self == Batches::default()
+        *self == CountedBatches::default()
     }
 }
 
@@ -127,7 +129,7 @@ fn is_zero(number: &u64) -> bool {
 /// A counted batch. It is written as a list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u64, u64, u64, u64, i64)", into = "(u64, u64, u64, u64, i64)")]
-pub struct Counted {
+pub struct CountedBatch {
     /// The process that made the batch.
     pub sender: u64,
     /// The batch's number. A sender's later batches have higher ones.
@@ -140,34 +142,34 @@ pub struct Counted {
     pub second: i64,
 }
 
-impl From<(u64, u64, u64, u64, i64)> for Counted {
-    fn from((sender, number, over, before, second): (u64, u64, u64, u64, i64)) -> Counted {
-        Counted { sender, number, over, before, second }
+impl From<(u64, u64, u64, u64, i64)> for CountedBatch {
+    fn from((sender, number, over, before, second): (u64, u64, u64, u64, i64)) -> CountedBatch {
+        CountedBatch { sender, number, over, before, second }
     }
 }
 
-impl From<Counted> for (u64, u64, u64, u64, i64) {
-    fn from(counted: Counted) -> (u64, u64, u64, u64, i64) {
+impl From<CountedBatch> for (u64, u64, u64, u64, i64) {
+    fn from(counted: CountedBatch) -> (u64, u64, u64, u64, i64) {
         (counted.sender, counted.number, counted.over, counted.before, counted.second)
     }
 }
 
 /// The fields as written, before any check.
 #[derive(Deserialize)]
-struct Wire {
-    day: Spend,
-    week: Spend,
-    month: Spend,
+struct BudgetRecordWire {
+    day: WindowSpend,
+    week: WindowSpend,
+    month: WindowSpend,
     #[serde(default)]
-    batches: Batches,
+    batches: CountedBatches,
     #[serde(flatten)]
     newer: Map<String, Value>,
 }
 
-impl TryFrom<Wire> for BudgetRecord {
+impl TryFrom<BudgetRecordWire> for BudgetRecord {
     type Error = String;
 
-    fn try_from(wire: Wire) -> Result<BudgetRecord, String> {
+    fn try_from(wire: BudgetRecordWire) -> Result<BudgetRecord, String> {
         let slots = ByPeriod { day: wire.day, week: wire.week, month: wire.month };
         for period in Period::ALL {
             let label = slots[period].label;
@@ -191,6 +193,15 @@ impl BudgetRecord {
     /// Writes a record.
     pub fn encode(&self) -> Bytes {
         super::encode(self)
+    }
+}
+
+/// A stored budget record, ready for a bucket with other revisions. A value that does not decode stays as it is.
+pub fn without_batches(value: Bytes) -> Bytes {
+    // Batches name old revisions. Every batch from a lower, new revision would count as forgotten.
+    match BudgetRecord::decode(&value) {
+        Ok(record) => BudgetRecord { batches: CountedBatches::default(), ..record }.encode(),
+        Err(_) => value,
     }
 }
 

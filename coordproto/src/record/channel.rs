@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::keyed::{Keyed, filled, json};
+use super::keyed::{KeyedRecord, filled, json};
 use super::named;
 use crate::answer::{BadArgument, Cause};
 use crate::key::Key;
@@ -62,7 +62,7 @@ impl Channel {
     }
 }
 
-impl Keyed for Channel {
+impl KeyedRecord for Channel {
     const SLOT: &'static Slot = &CHANNELS;
 
     type Name<'a> = &'a str;

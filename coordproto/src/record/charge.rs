@@ -27,17 +27,17 @@ pub struct ChargeRecord {
     /// The size of the charge.
     pub tokens: u64,
     /// How far the attempt got.
-    pub progress: Progress,
+    pub progress: ChargeProgress,
     /// Its part in a reservation. `None` for a charge.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub stage: Option<Stage>,
+    pub stage: Option<ReservationStage>,
 }
 
 /// The two records of a reservation's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Stage {
+pub enum ReservationStage {
     /// Under `charge.<id>.reserve`.
     Reserve,
     /// Under `charge.<id>.settle`.
@@ -48,7 +48,7 @@ pub enum Stage {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Progress {
+pub enum ChargeProgress {
     /// It is under way, or its process has ended. The tokens may be counted.
     Begun,
     /// It has counted nothing, and never will. Another attempt may take the id.
@@ -56,7 +56,7 @@ pub enum Progress {
     /// A counter gave no trustworthy answer. The tokens may be counted.
     InDoubt,
     /// The tokens are counted.
-    Counted(Receipt),
+    Counted(ChargeReceipt),
     /// The tokens are reserved until this time.
     Reserved(Timestamp),
     /// The tokens are counted, and their reservation has ended.
@@ -66,7 +66,7 @@ pub enum Progress {
 /// The result of a charge.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Receipt {
+pub struct ChargeReceipt {
     /// The window that had no room. `None` for an admitted charge.
     pub refused_by: Option<FullWindow>,
     /// The counters after the charge.
@@ -117,25 +117,25 @@ pub struct SpentWindow {
     pub refused_at: Option<Timestamp>,
 }
 
-impl Receipt {
+impl ChargeReceipt {
     /// `refused_by` has the seat of the full window, or `None` for the company's, and its period.
-    pub fn new(spent: Spent, refused_by: Option<(Option<String>, Period)>) -> Receipt {
+    pub fn new(spent: Spent, refused_by: Option<(Option<String>, Period)>) -> ChargeReceipt {
         let refused_by = refused_by.map(|(seat, period)| FullWindow { seat, period: period.name().to_owned() });
-        Receipt { refused_by, spent }
+        ChargeReceipt { refused_by, spent }
     }
 }
 
 impl ChargeRecord {
     /// The record of an attempt that begins.
     pub fn begun(attempt: String, seat: Option<String>, tokens: u64) -> ChargeRecord {
-        ChargeRecord { attempt, seat, tokens, progress: Progress::Begun, stage: None }
+        ChargeRecord { attempt, seat, tokens, progress: ChargeProgress::Begun, stage: None }
     }
 
     /// Whether this attempt may write its record over `found`.
     ///
     /// A void record gives way to every other attempt. So an attempt can also shut out its own late first write.
     pub fn replaces(&self, found: &ChargeRecord) -> bool {
-        found.progress == if found.attempt == self.attempt { Progress::Begun } else { Progress::Void }
+        found.progress == if found.attempt == self.attempt { ChargeProgress::Begun } else { ChargeProgress::Void }
     }
 
     /// Reads a record.
@@ -169,11 +169,11 @@ pub fn key(id: &str) -> Result<Key, BadArgument> {
 ///
 /// # Errors
 /// As [`key`].
-pub fn key_of(id: &str, stage: Option<Stage>) -> Result<Key, BadArgument> {
+pub fn key_of(id: &str, stage: Option<ReservationStage>) -> Result<Key, BadArgument> {
     if id.is_empty() || id.len() > ID_BYTES_MAX {
         return Err(BadArgument::new("id", format!("{} bytes", id.len()), format!("from 1 to {ID_BYTES_MAX} bytes")));
     }
-    let stage = stage.map(|stage| if stage == Stage::Reserve { "reserve" } else { "settle" });
+    let stage = stage.map(|stage| if stage == ReservationStage::Reserve { "reserve" } else { "settle" });
     Key::from_segments("id", id, ["charge", id].into_iter().chain(stage))
 }
 
@@ -185,8 +185,8 @@ mod tests {
     fn record_keeps_its_wire_shape() {
         let begun = ChargeRecord::begun("a1".into(), Some("ada".into()), 7);
         assert_eq!(begun.encode(), r#"{"attempt":"a1","seat":"ada","tokens":7,"progress":"begun"}"#);
-        let receipt = Receipt::new(Spent { company: Vec::new(), seat: None }, Some((None, Period::Week)));
-        let counted = ChargeRecord { progress: Progress::Counted(receipt), ..begun };
+        let receipt = ChargeReceipt::new(Spent { company: Vec::new(), seat: None }, Some((None, Period::Week)));
+        let counted = ChargeRecord { progress: ChargeProgress::Counted(receipt), ..begun };
         let wire = r#"{"attempt":"a1","seat":"ada","tokens":7,"progress":{"counted":{"refused_by":{"seat":null,"period":"week"},"spent":{"company":[],"seat":null}}}}"#;
         assert_eq!(counted.encode(), wire);
         assert_eq!(ChargeRecord::decode(wire.as_bytes()), Ok(counted));
@@ -199,8 +199,8 @@ mod tests {
         let record =
             |attempt: &str, progress| ChargeRecord { progress, ..ChargeRecord::begun(attempt.into(), None, 1) };
         let replaces = |attempt| {
-            [Progress::Begun, Progress::Void, Progress::InDoubt]
-                .map(|progress| record("own", Progress::Void).replaces(&record(attempt, progress)))
+            [ChargeProgress::Begun, ChargeProgress::Void, ChargeProgress::InDoubt]
+                .map(|progress| record("own", ChargeProgress::Void).replaces(&record(attempt, progress)))
         };
         assert_eq!((replaces("own"), replaces("other")), ([true, false, false], [false, true, false]));
     }

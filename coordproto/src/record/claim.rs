@@ -23,19 +23,19 @@ pub struct ClaimRecord {
 
 /// The deadline, which is read even if other fields do not decode.
 #[derive(Deserialize)]
-struct Deadline {
+struct ClaimDeadline {
     until: Timestamp,
 }
 
 #[derive(Deserialize)]
-struct Writer {
+struct ClaimWriter {
     #[serde(default)]
     by: Option<String>,
 }
 
 /// The state of a delivery, for one attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stands {
+pub enum DeliveryClaimState {
     /// Free to claim: no record, an expired one, or one without a readable deadline, which would never expire.
     Free,
     /// Claimed by this attempt.
@@ -48,8 +48,8 @@ impl ClaimRecord {
     /// Reads a record; `None` without a readable deadline. If only the writer is unreadable, the claim holds and belongs to
     /// another attempt.
     pub fn decode(value: &[u8]) -> Option<ClaimRecord> {
-        let Deadline { until } = serde_json::from_slice(value).ok()?;
-        let by = serde_json::from_slice(value).ok().and_then(|Writer { by }| by);
+        let ClaimDeadline { until } = serde_json::from_slice(value).ok()?;
+        let by = serde_json::from_slice(value).ok().and_then(|ClaimWriter { by }| by);
         Some(ClaimRecord { until, by })
     }
 
@@ -65,12 +65,12 @@ impl ClaimRecord {
 }
 
 /// What the stored value means to the attempt `by` at `now`.
-pub fn stands(value: Option<&[u8]>, by: &str, now: Timestamp) -> Stands {
+pub fn stands(value: Option<&[u8]>, by: &str, now: Timestamp) -> DeliveryClaimState {
     match value.and_then(ClaimRecord::decode) {
-        Some(record) if record.until <= now => Stands::Free,
-        Some(record) if record.is_by(by) => Stands::Own,
-        Some(record) => Stands::Seen(record.until),
-        None => Stands::Free,
+        Some(record) if record.until <= now => DeliveryClaimState::Free,
+        Some(record) if record.is_by(by) => DeliveryClaimState::Own,
+        Some(record) => DeliveryClaimState::Seen(record.until),
+        None => DeliveryClaimState::Free,
     }
 }
 
@@ -110,20 +110,20 @@ mod tests {
     fn a_claim_lapses_at_its_own_deadline() {
         let value = ClaimRecord { until: at("2026-01-02T03:04:05Z"), by: Some("a".into()) }.encode();
         for (by, now, want) in [
-            ("b", "2026-01-02T03:04:04.999Z", Stands::Seen(at("2026-01-02T03:04:05Z"))),
-            ("b", "2026-01-02T03:04:05Z", Stands::Free),
-            ("a", "2026-01-02T03:04:04.999Z", Stands::Own),
-            ("a", "2026-01-02T03:04:05Z", Stands::Free),
+            ("b", "2026-01-02T03:04:04.999Z", DeliveryClaimState::Seen(at("2026-01-02T03:04:05Z"))),
+            ("b", "2026-01-02T03:04:05Z", DeliveryClaimState::Free),
+            ("a", "2026-01-02T03:04:04.999Z", DeliveryClaimState::Own),
+            ("a", "2026-01-02T03:04:05Z", DeliveryClaimState::Free),
         ] {
             assert_eq!(stands(Some(&value), by, at(now)), want, "{by} {now}");
         }
-        assert_eq!(stands(None, "a", at("2026-01-02T03:04:05Z")), Stands::Free);
+        assert_eq!(stands(None, "a", at("2026-01-02T03:04:05Z")), DeliveryClaimState::Free);
     }
 
     #[test]
     fn what_has_no_readable_deadline_is_free() {
         for wire in ["", "garbage", "{}", "null", r#"{"by":"a"}"#, r#"{"until":7}"#, r#"{"until":"tomorrow"}"#] {
-            assert_eq!(stands(Some(wire.as_bytes()), "a", Timestamp::MIN), Stands::Free, "{wire}");
+            assert_eq!(stands(Some(wire.as_bytes()), "a", Timestamp::MIN), DeliveryClaimState::Free, "{wire}");
         }
     }
 
@@ -132,8 +132,8 @@ mod tests {
         let until = at("2099-01-02T03:04:05Z");
         for by in [r#"{"id":1}"#, "7", "[]", "null", r#""other""#, &format!("{}{}", "[".repeat(200), "]".repeat(200))] {
             let wire = format!(r#"{{"until":"2099-01-02T03:04:05Z","by":{by}}}"#);
-            assert_eq!(stands(Some(wire.as_bytes()), "a", Timestamp::MIN), Stands::Seen(until), "{by}");
-            assert_eq!(stands(Some(wire.as_bytes()), "a", until), Stands::Free, "{by}");
+            assert_eq!(stands(Some(wire.as_bytes()), "a", Timestamp::MIN), DeliveryClaimState::Seen(until), "{by}");
+            assert_eq!(stands(Some(wire.as_bytes()), "a", until), DeliveryClaimState::Free, "{by}");
         }
     }
 

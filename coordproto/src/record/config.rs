@@ -5,20 +5,18 @@
 //!
 //! Tests: in this file, and `tests/src/cases/config.rs`.
 
-pub mod schedules;
-
 use bytes::Bytes;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::answer::{BadArgument, Cause};
-use crate::key::{Class, Filter, Key, shortened};
+use crate::key::{Key, KeyClass, KeyFilter, shortened};
 
 const BODY: &str = "body";
 
 /// The author, source and time of a revision. The pointer carries it, so that every node records the same author.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct RevisionOrigin {
     /// The author's label: the id of a token, a login or a node. It may be empty, and does not say what kind of author it is.
     pub author: String,
     /// The kind of author, as the writer states it: `operator` or `node`.
@@ -39,7 +37,7 @@ pub struct PointerRecord {
     /// When it was activated; later than every activation before it.
     pub activated_at: Timestamp,
     /// The revision's author, source and time.
-    pub origin: Origin,
+    pub origin: RevisionOrigin,
 }
 
 impl PointerRecord {
@@ -61,7 +59,7 @@ impl PointerRecord {
     }
 }
 
-impl Origin {
+impl RevisionOrigin {
     fn check(&self) -> Result<(), BadArgument> {
         for (what, given) in [("author kind", &self.author_kind), ("source", &self.source)] {
             if given.is_empty() {
@@ -74,21 +72,21 @@ impl Origin {
 
 /// A revision to activate, and its condition.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposal {
+pub struct ActivationProposal {
     /// The revision's id.
     pub revision: String,
     /// The revision's author, source and time.
-    pub origin: Origin,
+    pub origin: RevisionOrigin,
     /// The revision that the pointer must name, if a pointer exists.
     pub expect: Option<String>,
     /// Whether there must be no pointer.
     pub expect_absent: bool,
 }
 
-impl Proposal {
+impl ActivationProposal {
     /// An unconditional activation of a revision.
-    pub fn new(revision: impl Into<String>, origin: Origin) -> Proposal {
-        Proposal { revision: revision.into(), origin, expect: None, expect_absent: false }
+    pub fn new(revision: impl Into<String>, origin: RevisionOrigin) -> ActivationProposal {
+        ActivationProposal { revision: revision.into(), origin, expect: None, expect_absent: false }
     }
 
     /// Checks what needs no request: the revision, then the origin, then the expectations.
@@ -147,8 +145,8 @@ pub fn body_key(revision: &str, attempt: &str) -> Result<Key, BadArgument> {
 }
 
 /// Selects the bodies, without the pointer.
-pub fn bodies() -> Filter {
-    Class::parse(BODY).expect("it is made of literal bytes").filter()
+pub fn bodies() -> KeyFilter {
+    KeyClass::parse(BODY).expect("it is made of literal bytes").filter()
 }
 
 /// The name of an attempt that drew this number: 16 hexadecimal digits.
@@ -171,8 +169,8 @@ mod tests {
         instant.parse().unwrap()
     }
 
-    fn origin() -> Origin {
-        Origin {
+    fn origin() -> RevisionOrigin {
+        RevisionOrigin {
             author: "ada".into(),
             author_kind: "operator".into(),
             source: "api".into(),
@@ -203,7 +201,7 @@ mod tests {
         value["origin"]["author_kind"] = "robot".into();
         value["origin"]["author"] = "".into();
         let decoded = PointerRecord::decode(value.to_string().as_bytes()).unwrap();
-        let origin = Origin { author: String::new(), author_kind: "robot".into(), ..origin() };
+        let origin = RevisionOrigin { author: String::new(), author_kind: "robot".into(), ..origin() };
         assert_eq!(decoded, PointerRecord { origin, ..record() });
     }
 
@@ -240,13 +238,18 @@ mod tests {
     /// Each proposal breaks the named rule and all later ones, so the error shows the order of the checks.
     #[test]
     fn a_proposal_is_checked_in_order() {
-        let mut proposal = Proposal {
+        let mut proposal = ActivationProposal {
             revision: String::new(),
-            origin: Origin { author: String::new(), author_kind: String::new(), source: String::new(), ..origin() },
+            origin: RevisionOrigin {
+                author: String::new(),
+                author_kind: String::new(),
+                source: String::new(),
+                ..origin()
+            },
             expect: Some("cfg-0".into()),
             expect_absent: true,
         };
-        let refused = |proposal: &Proposal| proposal.check().unwrap_err().what;
+        let refused = |proposal: &ActivationProposal| proposal.check().unwrap_err().what;
         assert_eq!(refused(&proposal), "revision");
         proposal.revision = "r".repeat(2000);
         assert_eq!(refused(&proposal), "revision");
@@ -261,7 +264,7 @@ mod tests {
         assert_eq!(refused(&proposal), "expectation");
         for (expect, expect_absent) in [(None, false), (None, true), (Some("cfg-0".to_owned()), false)] {
             assert_eq!(
-                Proposal { expect, expect_absent, ..proposal.clone() }.check(),
+                ActivationProposal { expect, expect_absent, ..proposal.clone() }.check(),
                 Ok(()),
                 "nobody has to be named"
             );
@@ -270,13 +273,13 @@ mod tests {
 
     #[test]
     fn an_expected_revision_is_missed_by_another_and_absence_by_any() {
-        let proposal = Proposal::new("cfg-2", origin());
+        let proposal = ActivationProposal::new("cfg-2", origin());
         for (expect, expect_absent, over_none, over_it, over_another) in [
             (None, false, true, true, true),
             (Some("cfg-1"), false, true, true, false),
             (None, true, true, false, false),
         ] {
-            let proposal = Proposal { expect: expect.map(str::to_owned), expect_absent, ..proposal.clone() };
+            let proposal = ActivationProposal { expect: expect.map(str::to_owned), expect_absent, ..proposal.clone() };
             let admitted = [None, Some("cfg-1"), Some("cfg-0")].map(|standing| proposal.admits(standing));
             assert_eq!(admitted, [over_none, over_it, over_another], "{proposal:?}");
         }

@@ -99,7 +99,7 @@ impl fmt::Display for Credential {
 }
 
 /// An HTTP date in any of the three forms that a recipient must accept (RFC 9110, section 5.6.7).
-pub(crate) fn date(header: &str) -> Option<Timestamp> {
+pub fn date(header: &str) -> Option<Timestamp> {
     if let Ok(at) = rfc2822::DateTimeParser::new().parse_timestamp(header) {
         return Some(at);
     }

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::keyed::{Keyed, filled, key_of};
+use super::keyed::{KeyedRecord, filled, key_of};
 use crate::answer::BadArgument;
 use crate::key::Key;
 use crate::slot::{CUSTODY, Slot};
@@ -16,7 +16,7 @@ pub struct CustodyRecord {
     pub node: String,
 }
 
-impl Keyed for CustodyRecord {
+impl KeyedRecord for CustodyRecord {
     const SLOT: &'static Slot = &CUSTODY;
 
     type Name<'a> = &'a str;

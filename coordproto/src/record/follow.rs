@@ -9,7 +9,7 @@ use crate::key::Key;
 
 /// A seat and a thread, as a chat backend knows them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Thread<'a> {
+pub struct ChatThread<'a> {
     /// The chat backend.
     pub backend: &'a str,
     /// The seat's handle.
@@ -20,13 +20,13 @@ pub struct Thread<'a> {
     pub thread: &'a str,
 }
 
-impl Thread<'_> {
+impl ChatThread<'_> {
     /// The key: backend, handle, channel and thread, each a segment.
     ///
     /// # Errors
     /// An identity with an empty part, which the error names, or one too long.
     pub fn key(&self) -> Result<Key, BadArgument> {
-        let Thread { backend, handle, channel, thread } = *self;
+        let ChatThread { backend, handle, channel, thread } = *self;
         key_of(&[("backend", backend), ("handle", handle), ("channel", channel), ("thread", thread)])
     }
 }
@@ -42,13 +42,13 @@ mod tests {
 
     #[test]
     fn a_thread_is_four_segments_and_an_incomplete_one_is_none() {
-        let whole = Thread { backend: "slack", handle: "a.b", channel: "C1", thread: "17.5" };
+        let whole = ChatThread { backend: "slack", handle: "a.b", channel: "C1", thread: "17.5" };
         assert_eq!(whole.key().unwrap().as_str(), "slack.a=2Eb.C1.17=2E5");
         for (what, thread) in [
-            ("backend", Thread { backend: "", ..whole }),
-            ("handle", Thread { handle: "", ..whole }),
-            ("channel", Thread { channel: "", ..whole }),
-            ("thread", Thread { thread: "", ..whole }),
+            ("backend", ChatThread { backend: "", ..whole }),
+            ("handle", ChatThread { handle: "", ..whole }),
+            ("channel", ChatThread { channel: "", ..whole }),
+            ("thread", ChatThread { thread: "", ..whole }),
         ] {
             assert_eq!(thread.key().unwrap_err().what, what);
         }

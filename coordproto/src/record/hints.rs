@@ -63,6 +63,19 @@ pub fn seat_hash(seat: &str) -> u32 {
     u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]])
 }
 
+/// The id that a client node makes for one process. No other process ever has it.
+pub fn transient_id(host: &str, random: u64) -> String {
+    let host =
+        String::from_iter(host.chars().take_while(|letter| letter.is_ascii_alphanumeric() || *letter == '-').take(40));
+    format!("client.{host}.{:012x}", random >> 16)
+}
+
+/// Whether an id has the form of a [`transient_id`].
+pub fn is_transient(id: &str) -> bool {
+    let random = id.strip_prefix("client.").and_then(|rest| rest.split_once('.'));
+    random.is_some_and(|(_, digits)| digits.len() == 12 && digits.bytes().all(|digit| digit.is_ascii_hexdigit()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

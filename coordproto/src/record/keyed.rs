@@ -5,11 +5,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::answer::{BadArgument, Cause};
-use crate::key::{Filter, Key};
+use crate::key::{Key, KeyFilter};
 use crate::slot::Slot;
 
 /// A record of a typed table, stored as a JSON object.
-pub trait Keyed: Serialize + DeserializeOwned {
+pub trait KeyedRecord: Serialize + DeserializeOwned {
     /// The slot whose bucket has the table.
     const SLOT: &'static Slot;
 
@@ -31,7 +31,7 @@ pub trait Keyed: Serialize + DeserializeOwned {
     /// The record's key.
     ///
     /// # Errors
-    /// As [`Keyed::key_of`].
+    /// As [`KeyedRecord::key_of`].
     fn key(&self) -> Result<Key, BadArgument> {
         Self::key_of(self.name())
     }
@@ -45,8 +45,8 @@ pub trait Keyed: Serialize + DeserializeOwned {
     }
 
     /// Selects the table's keys in the bucket.
-    fn filter() -> Filter {
-        Filter::every()
+    fn filter() -> KeyFilter {
+        KeyFilter::every()
     }
 
     /// Whether a name produces this key. Listings skip the bucket's other keys.
@@ -69,7 +69,7 @@ pub trait Keyed: Serialize + DeserializeOwned {
 }
 
 /// Reads a record that keeps its rules, and belongs under `key`.
-pub(super) fn checked<R: Keyed>(key: &Key, value: &[u8]) -> Result<R, Cause> {
+pub fn checked<R: KeyedRecord>(key: &Key, value: &[u8]) -> Result<R, Cause> {
     let record: R = json(value)?;
     record.check().map_err(Cause::undecodable)?;
     let own = record.key().map_err(Cause::undecodable)?;
@@ -80,7 +80,7 @@ pub(super) fn checked<R: Keyed>(key: &Key, value: &[u8]) -> Result<R, Cause> {
 }
 
 /// Reads a JSON object.
-pub(super) fn json<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, Cause> {
+pub fn json<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, Cause> {
     serde_json::from_slice(value).map_err(Cause::undecodable)
 }
 
@@ -88,7 +88,7 @@ pub(super) fn json<'a, T: Deserialize<'a>>(value: &'a [u8]) -> Result<T, Cause> 
 ///
 /// # Errors
 /// An empty segment, which the error names, or a key too long.
-pub(crate) fn key_of(named: &[(&'static str, &str)]) -> Result<Key, BadArgument> {
+pub fn key_of(named: &[(&'static str, &str)]) -> Result<Key, BadArgument> {
     for (what, name) in named {
         filled(what, name)?;
     }

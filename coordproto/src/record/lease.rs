@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::answer::Cause;
-use crate::listing::Version;
+use crate::listing::KeyVersion;
 
 /// The lease protocol that this build speaks.
 pub const PROTOCOL: u32 = 5;
@@ -43,13 +43,13 @@ pub struct LeaseRecord {
     pub acquired_at: Option<Timestamp>,
     /// The presence with which a bound seat ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub under: Option<Box<Under>>,
+    pub under: Option<Box<BoundPresence>>,
 }
 
 /// The tenure of a presence with which a bound seat ends. Both have one owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Under {
+pub struct BoundPresence {
     /// The node's name.
     pub node: String,
     /// The fencing token of its presence.
@@ -58,10 +58,10 @@ pub struct Under {
     pub since: u64,
 }
 
-impl Under {
+impl BoundPresence {
     /// The tenure at `epoch`, which has written the revision `since`.
-    pub fn new(node: &str, epoch: u64, since: u64) -> Under {
-        Under { node: node.to_owned(), epoch, since }
+    pub fn new(node: &str, epoch: u64, since: u64) -> BoundPresence {
+        BoundPresence { node: node.to_owned(), epoch, since }
     }
 }
 
@@ -104,7 +104,7 @@ impl LeaseRecord {
     ///
     /// # Errors
     /// As [`LeaseRecord::decode`].
-    pub fn of(version: &Version) -> Result<Option<LeaseRecord>, Cause> {
+    pub fn of(version: &KeyVersion) -> Result<Option<LeaseRecord>, Cause> {
         version.value.as_deref().map(|value| LeaseRecord::decode(value, version.revision)).transpose()
     }
 
@@ -151,7 +151,7 @@ mod tests {
             protocol: 5,
             meta: Some(serde_json::json!({"roles": ["seats"]})),
             acquired_at: Some("2026-01-02T03:04:05Z".parse().unwrap()),
-            under: Some(Box::new(Under::new("n1", 3, 812))),
+            under: Some(Box::new(BoundPresence::new("n1", 3, 812))),
         };
         let wire = r#"{"resource":"seat:alpha","owner":"n1:9f","epoch":7,"ttl_ms":45000,"protocol":5,"meta":{"roles":["seats"]},"acquired_at":"2026-01-02T03:04:05Z","under":{"node":"n1","epoch":3,"since":812}}"#;
         assert_eq!(record.encode(), wire);

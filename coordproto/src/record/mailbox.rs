@@ -5,7 +5,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::keyed::{Keyed, json};
+use super::keyed::{KeyedRecord, json};
 use super::named;
 use crate::answer::{BadArgument, Cause};
 use crate::key::Key;
@@ -53,7 +53,7 @@ impl Mailbox {
     }
 }
 
-impl Keyed for Mailbox {
+impl KeyedRecord for Mailbox {
     const SLOT: &'static Slot = &MAILBOXES;
 
     type Name<'a> = &'a str;

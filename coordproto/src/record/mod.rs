@@ -3,53 +3,47 @@
 //! Newer builds only add fields, and this build ignores them. A record that does not decode is unknown, never absent. Instants
 //! are UTC, RFC 3339.
 
-pub mod brake;
 pub mod budget;
-pub mod chain;
-pub mod change;
 pub mod channel;
 pub mod charge;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod claim;
 pub mod config;
-pub mod conversation;
 pub mod cooldown;
 pub mod custody;
-pub mod delivery;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod fire;
 pub mod follow;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod hints;
-pub mod history;
 pub mod integration;
-pub mod journal;
-pub mod kept;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod keyed;
-pub mod keys;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod lease;
 pub mod ledger;
 pub mod mailbox;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod named;
-pub mod newest_body;
 pub mod objects;
 mod opaque;
-pub mod outcome;
 mod pair;
 pub mod position;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod rate;
 pub mod rebase;
-pub mod registration;
 pub mod sandbox_run;
 pub mod seat_pause;
 pub mod secret;
 pub mod status;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod token_base;
-pub mod work;
 
 use std::io::{self, Write};
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 use crate::answer::BadArgument;
 
@@ -57,12 +51,12 @@ use crate::answer::BadArgument;
 const SHORT: usize = 256;
 
 /// A record's text and its reference count, in one allocation.
-struct Short {
+struct ShortRecord {
     text: [u8; SHORT],
     len: usize,
 }
 
-impl Write for Short {
+impl Write for ShortRecord {
     fn write(&mut self, part: &[u8]) -> io::Result<usize> {
         self.write_all(part).map(|()| part.len())
     }
@@ -80,14 +74,15 @@ impl Write for Short {
     }
 }
 
-impl AsRef<[u8]> for Short {
+impl AsRef<[u8]> for ShortRecord {
     fn as_ref(&self) -> &[u8] {
         &self.text[..self.len]
     }
 }
 
-fn encode<T: Serialize>(record: &T) -> Bytes {
-    let mut short = Short { text: [0; SHORT], len: 0 };
+#[doc(hidden)]
+pub fn encode<T: Serialize>(record: &T) -> Bytes {
+    let mut short = ShortRecord { text: [0; SHORT], len: 0 };
     if serde_json::to_writer(&mut short, record).is_ok() {
         return Bytes::from_owner(short);
     }
@@ -113,16 +108,6 @@ pub fn check_depth(what: &'static str, value: &Value) -> Result<(), BadArgument>
         return Ok(());
     }
     Err(BadArgument::new(what, "a JSON value", format!("it is nested at most {DEPTH_MAX} levels deep")))
-}
-
-/// Sixteen hexadecimal digits that follow from these texts and their bounds.
-fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a str>) -> String {
-    let add = |digest: Sha256, part: &str| digest.chain_update((part.len() as u64).to_le_bytes()).chain_update(part);
-    hex(&parts.into_iter().fold(Sha256::new(), add).finalize()[..8])
-}
-
-pub(crate) fn hex(digest: &[u8]) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::check_depth;
-use super::keyed::{Keyed, filled};
+use super::keyed::{KeyedRecord, filled};
 use crate::answer::BadArgument;
 use crate::key::Key;
 use crate::slot::{OBJECTS, Slot};
@@ -30,7 +30,7 @@ pub struct CollectionRecord {
     pub found: Value,
 }
 
-impl Keyed for BackendRecord {
+impl KeyedRecord for BackendRecord {
     const SLOT: &'static Slot = &OBJECTS;
 
     /// A fleet has one.
@@ -47,7 +47,7 @@ impl Keyed for BackendRecord {
     }
 }
 
-impl Keyed for CollectionRecord {
+impl KeyedRecord for CollectionRecord {
     const SLOT: &'static Slot = &OBJECTS;
 
     /// A fleet has one.

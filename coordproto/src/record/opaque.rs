@@ -3,7 +3,7 @@
 /// The table of such a record. Its keys have one segment.
 macro_rules! opaque {
     ($record:ident, $slot:ident, $name:ident) => {
-        impl $crate::record::keyed::Keyed for $record {
+        impl $crate::record::keyed::KeyedRecord for $record {
             const SLOT: &'static $crate::slot::Slot = &$slot;
 
             type Name<'a> = &'a str;

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::check_depth;
-use super::keyed::{Keyed, filled, key_of};
+use super::keyed::{KeyedRecord, filled, key_of};
 use crate::answer::BadArgument;
-use crate::key::{Class, Filter, Key};
+use crate::key::{Key, KeyClass, KeyFilter};
 use crate::slot::{POSITIONS, Slot};
 
 /// The table of one class of records in the bucket. The class is the first segment of a key, and the fields name a record.
@@ -48,8 +48,8 @@ macro_rules! class {
     ($class:literal) => {
         const SLOT: &'static Slot = &POSITIONS;
 
-        fn filter() -> Filter {
-            Class::parse($class).expect("it is made of literal bytes").filter()
+        fn filter() -> KeyFilter {
+            KeyClass::parse($class).expect("it is made of literal bytes").filter()
         }
     };
 }
@@ -67,13 +67,13 @@ pub struct NodePosition {
     pub at: Timestamp,
 }
 
-impl Keyed for NodePosition {
+impl KeyedRecord for NodePosition {
     class!("node", node, domain);
 }
 
 /// Log records kept for a backup or a joining node, while this record exists.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Hold {
+pub struct LogHold {
     /// The id of the backup or the join.
     pub id: String,
     /// Its holder and purpose, in words.
@@ -84,13 +84,13 @@ pub struct Hold {
     pub at: Timestamp,
 }
 
-impl Keyed for Hold {
+impl KeyedRecord for LogHold {
     class!("hold", id);
 }
 
 /// The coverage of an owner's newest backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Backup {
+pub struct BackupCoverage {
     /// The owner of the backups.
     pub owner: String,
     /// The newest backup.
@@ -101,13 +101,13 @@ pub struct Backup {
     pub at: Timestamp,
 }
 
-impl Keyed for Backup {
+impl KeyedRecord for BackupCoverage {
     class!("backup", owner);
 }
 
 /// The published result of the trim for a domain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Floor {
+pub struct TrimFloor {
     /// The domain.
     pub domain: String,
     /// Records below this sequence may be gone when a node needs them.
@@ -124,7 +124,7 @@ pub struct Floor {
     pub at: Timestamp,
 }
 
-impl Keyed for Floor {
+impl KeyedRecord for TrimFloor {
     class!("floor", domain);
 
     fn check(&self) -> Result<(), BadArgument> {
@@ -146,7 +146,7 @@ impl Keyed for Floor {
 
 /// A change of a log's size under way. Meanwhile no node is admitted to publish to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Maintenance {
+pub struct LogMaintenance {
     /// The log.
     pub log: String,
     /// The id of the change.
@@ -159,7 +159,7 @@ pub struct Maintenance {
     pub state: Value,
 }
 
-impl Keyed for Maintenance {
+impl KeyedRecord for LogMaintenance {
     class!("maintenance", log);
 
     fn check(&self) -> Result<(), BadArgument> {
@@ -170,7 +170,7 @@ impl Keyed for Maintenance {
 
 /// A node's permission to publish.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct PublishAdmission {
     /// The node.
     pub node: String,
     /// The admitted run of that node.
@@ -179,7 +179,7 @@ pub struct Admission {
     pub at: Timestamp,
 }
 
-impl Keyed for Admission {
+impl KeyedRecord for PublishAdmission {
     class!("admitted", node);
 
     fn check(&self) -> Result<(), BadArgument> {
@@ -199,13 +199,13 @@ pub struct MaintenanceAck {
     pub at: Timestamp,
 }
 
-impl Keyed for MaintenanceAck {
+impl KeyedRecord for MaintenanceAck {
     class!("maintenance-ack", operation, node);
 }
 
 /// An operator's decision that the trim no longer waits for a node. It holds until the node is readmitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Eviction {
+pub struct NodeEviction {
     /// The node.
     pub node: String,
     /// Who decided it.
@@ -216,7 +216,7 @@ pub struct Eviction {
     pub at: Timestamp,
 }
 
-impl Keyed for Eviction {
+impl KeyedRecord for NodeEviction {
     class!("evicted", node);
 
     fn check(&self) -> Result<(), BadArgument> {
@@ -234,7 +234,7 @@ mod tests {
     use crate::record::seat_pause::SeatPause;
 
     /// Checks that `wire` decodes at `at`, with a newer build's field, and fails without any of `needs`.
-    fn keeps<R: Keyed + PartialEq + Debug>(record: &R, at: &str, wire: &str, needs: &[&str]) {
+    fn keeps<R: KeyedRecord + PartialEq + Debug>(record: &R, at: &str, wire: &str, needs: &[&str]) {
         let key = Key::parse(at).unwrap();
         assert_eq!(record.key().unwrap(), key);
         assert_eq!(record.encode(), wire);
@@ -269,27 +269,27 @@ mod tests {
         BTreeMap::from([(domain.to_owned(), sequence)])
     }
 
-    fn floor() -> Floor {
+    fn floor() -> TrimFloor {
         let blocked_by = Some("node.n1".into());
-        Floor { domain: "work".into(), floor: 9, trim_to: 9, terms: map("node.n1", 9), blocked_by, at: at() }
+        TrimFloor { domain: "work".into(), floor: 9, trim_to: 9, terms: map("node.n1", 9), blocked_by, at: at() }
     }
 
     #[test]
     fn filter_of_a_class_selects_no_other_class() {
         let filters = [
             NodePosition::filter(),
-            Hold::filter(),
-            Backup::filter(),
-            Floor::filter(),
-            Maintenance::filter(),
-            Admission::filter(),
+            LogHold::filter(),
+            BackupCoverage::filter(),
+            TrimFloor::filter(),
+            LogMaintenance::filter(),
+            PublishAdmission::filter(),
             MaintenanceAck::filter(),
-            Eviction::filter(),
+            NodeEviction::filter(),
             SeatPause::filter(),
         ];
         for filter in &filters {
             let key = filter.as_str().replace('>', "maintenance-ack");
-            let selecting: Vec<&Filter> = filters.iter().filter(|other| other.selects(&key)).collect();
+            let selecting: Vec<&KeyFilter> = filters.iter().filter(|other| other.selects(&key)).collect();
             assert_eq!(selecting, [filter]);
         }
     }
@@ -299,56 +299,57 @@ mod tests {
         let node = NodePosition { node: "n.1".into(), domain: "work".into(), applied: u64::MAX, at: at() };
         let wire = r#"{"node":"n.1","domain":"work","applied":18446744073709551615,"at":"2026-01-02T03:04:05Z"}"#;
         keeps(&node, "node.n=2E1.work", wire, &["node", "domain", "applied", "at"]);
-        let hold = Hold { id: "b1".into(), by: "backup of n1".into(), pins: map("work", 4), at: at() };
+        let hold = LogHold { id: "b1".into(), by: "backup of n1".into(), pins: map("work", 4), at: at() };
         let wire = r#"{"id":"b1","by":"backup of n1","pins":{"work":4},"at":"2026-01-02T03:04:05Z"}"#;
         keeps(&hold, "hold.b1", wire, &["id", "by", "pins", "at"]);
-        let backup = Backup { owner: "ops".into(), backup: "b1".into(), covers: map("work", 4), at: at() };
+        let backup = BackupCoverage { owner: "ops".into(), backup: "b1".into(), covers: map("work", 4), at: at() };
         let wire = r#"{"owner":"ops","backup":"b1","covers":{"work":4},"at":"2026-01-02T03:04:05Z"}"#;
         keeps(&backup, "backup.ops", wire, &["owner", "backup", "covers", "at"]);
         let wire = r#"{"domain":"work","floor":9,"trim_to":9,"terms":{"node.n1":9},"blocked_by":"node.n1","at":"2026-01-02T03:04:05Z"}"#;
         keeps(&floor(), "floor.work", wire, &["domain", "floor", "trim_to", "at"]);
         let state = serde_json::json!({"to_bytes": 7});
         let by = "ada".to_owned();
-        let maintenance = Maintenance { log: "work".into(), operation: "o1".into(), by, at: at(), state };
+        let maintenance = LogMaintenance { log: "work".into(), operation: "o1".into(), by, at: at(), state };
         let wire = r#"{"log":"work","operation":"o1","by":"ada","at":"2026-01-02T03:04:05Z","state":{"to_bytes":7}}"#;
         keeps(&maintenance, "maintenance.work", wire, &["log", "operation", "by", "at"]);
-        let admission = Admission { node: "n1".into(), incarnation: "r7".into(), at: at() };
+        let admission = PublishAdmission { node: "n1".into(), incarnation: "r7".into(), at: at() };
         let wire = r#"{"node":"n1","incarnation":"r7","at":"2026-01-02T03:04:05Z"}"#;
         keeps(&admission, "admitted.n1", wire, &["node", "incarnation", "at"]);
         let ack = MaintenanceAck { operation: "o1".into(), node: "n1".into(), at: at() };
         let wire = r#"{"operation":"o1","node":"n1","at":"2026-01-02T03:04:05Z"}"#;
         keeps(&ack, "maintenance-ack.o1.n1", wire, &["operation", "node", "at"]);
-        let eviction = Eviction { node: "n1".into(), by: "ada".into(), reason: "its disk is gone".into(), at: at() };
+        let eviction =
+            NodeEviction { node: "n1".into(), by: "ada".into(), reason: "its disk is gone".into(), at: at() };
         let wire = r#"{"node":"n1","by":"ada","reason":"its disk is gone","at":"2026-01-02T03:04:05Z"}"#;
         keeps(&eviction, "evicted.n1", wire, &["node", "by", "reason", "at"]);
     }
 
     #[test]
     fn a_floor_that_contradicts_itself_is_none() {
-        let above = Floor { trim_to: 10, ..floor() };
-        let unnamed = Floor { trim_to: 0, blocked_by: None, ..floor() };
-        let empty = Floor { blocked_by: Some(String::new()), ..unnamed.clone() };
+        let above = TrimFloor { trim_to: 10, ..floor() };
+        let unnamed = TrimFloor { trim_to: 0, blocked_by: None, ..floor() };
+        let empty = TrimFloor { blocked_by: Some(String::new()), ..unnamed.clone() };
         for (bad, what) in [(above, "trim_to"), (unnamed.clone(), "blocked_by"), (empty, "blocked_by")] {
             assert_eq!(bad.check().unwrap_err().what, what);
-            let told = Floor::decode(&bad.key().unwrap(), &bad.encode());
+            let told = TrimFloor::decode(&bad.key().unwrap(), &bad.encode());
             assert!(matches!(told, Err(Cause::Undecodable(_))), "{bad:?}");
         }
         for good in [
-            Floor { trim_to: 0, ..floor() },
-            Floor { trim_to: 1, ..unnamed.clone() },
-            Floor { terms: BTreeMap::new(), ..unnamed.clone() },
-            Floor { floor: 0, trim_to: 0, terms: BTreeMap::new(), ..unnamed },
+            TrimFloor { trim_to: 0, ..floor() },
+            TrimFloor { trim_to: 1, ..unnamed.clone() },
+            TrimFloor { terms: BTreeMap::new(), ..unnamed.clone() },
+            TrimFloor { floor: 0, trim_to: 0, terms: BTreeMap::new(), ..unnamed },
         ] {
-            assert_eq!(Floor::decode(&good.key().unwrap(), &good.encode()).unwrap(), good);
+            assert_eq!(TrimFloor::decode(&good.key().unwrap(), &good.encode()).unwrap(), good);
         }
     }
 
     #[test]
     fn what_has_no_name_is_refused() {
-        assert_eq!(Hold::key_of("").unwrap_err().what, "id");
+        assert_eq!(LogHold::key_of("").unwrap_err().what, "id");
         assert_eq!(NodePosition::key_of(("n1", "")).unwrap_err().what, "domain");
         assert_eq!(MaintenanceAck::key_of(("", "n1")).unwrap_err().what, "operation");
-        let admission = Admission { node: "n1".into(), incarnation: String::new(), at: at() };
+        let admission = PublishAdmission { node: "n1".into(), incarnation: String::new(), at: at() };
         assert_eq!(admission.check().unwrap_err().what, "incarnation");
     }
 }

@@ -4,7 +4,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::keyed::{Keyed, key_of};
+use super::keyed::{KeyedRecord, key_of};
 use crate::answer::BadArgument;
 use crate::key::Key;
 use crate::slot::{REBASES, Slot};
@@ -18,7 +18,7 @@ pub struct RebaseRecord {
     pub at: Timestamp,
 }
 
-impl Keyed for RebaseRecord {
+impl KeyedRecord for RebaseRecord {
     const SLOT: &'static Slot = &REBASES;
 
     type Name<'a> = &'a str;

@@ -21,7 +21,7 @@ opaque!(SandboxRun, SANDBOX_RUNS, turn);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::record::keyed::Keyed;
+    use crate::record::keyed::KeyedRecord;
 
     #[test]
     fn content_is_stored_byte_for_byte() {

@@ -7,9 +7,9 @@ use std::iter::once;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::keyed::{Keyed, filled, json};
+use super::keyed::{KeyedRecord, filled, json};
 use crate::answer::{BadArgument, Cause};
-use crate::key::{Class, Filter, Key};
+use crate::key::{Key, KeyClass, KeyFilter};
 use crate::slot::{POSITIONS, Slot};
 
 /// The class of these records in the `positions` bucket.
@@ -31,7 +31,7 @@ pub struct SeatPause {
     pub turn_stopped: bool,
 }
 
-impl Keyed for SeatPause {
+impl KeyedRecord for SeatPause {
     const SLOT: &'static Slot = &POSITIONS;
 
     type Name<'a> = &'a str;
@@ -51,8 +51,8 @@ impl Keyed for SeatPause {
         filled("by", &self.by)
     }
 
-    fn filter() -> Filter {
-        Class::parse(CLASS).expect("it is made of literal bytes").filter()
+    fn filter() -> KeyFilter {
+        KeyClass::parse(CLASS).expect("it is made of literal bytes").filter()
     }
 
     fn decode(key: &Key, value: &[u8]) -> Result<SeatPause, Cause> {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::keyed::Keyed;
+use super::keyed::KeyedRecord;
 use super::named;
 use crate::answer::{BadArgument, Cause};
 use crate::key::Key;
@@ -21,18 +21,18 @@ pub const SEALED_BYTES_MAX: usize = 128 << 10;
 
 /// A value that the caller has sealed. It is never empty, because even an empty secret has an envelope.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Sealed(Bytes);
+pub struct SealedValue(Bytes);
 
-impl Sealed {
+impl SealedValue {
     /// Wraps the bytes that the caller has sealed.
     ///
     /// # Errors
     /// An empty value, or more than [`SEALED_BYTES_MAX`]. The error gives the length, not the content.
-    pub fn new(bytes: impl Into<Bytes>) -> Result<Sealed, BadArgument> {
+    pub fn new(bytes: impl Into<Bytes>) -> Result<SealedValue, BadArgument> {
         let bytes = bytes.into();
         match bytes.len() {
             0 => Err(BadArgument::new("sealed value", "0 bytes", "a sealed value is not empty")),
-            1..=SEALED_BYTES_MAX => Ok(Sealed(bytes)),
+            1..=SEALED_BYTES_MAX => Ok(SealedValue(bytes)),
             more => {
                 let rule = format!("at most {SEALED_BYTES_MAX} bytes");
                 Err(BadArgument::new("sealed value", format!("{more} bytes"), rule))
@@ -47,41 +47,41 @@ impl Sealed {
 }
 
 /// Prints the length, not the content.
-impl fmt::Debug for Sealed {
+impl fmt::Debug for SealedValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Sealed({} bytes)", self.0.len())
     }
 }
 
-impl Serialize for Sealed {
+impl Serialize for SealedValue {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&STANDARD.encode_to_string(&self.0))
     }
 }
 
-impl<'de> Deserialize<'de> for Sealed {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Sealed, D::Error> {
+impl<'de> Deserialize<'de> for SealedValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<SealedValue, D::Error> {
         let encoded = String::deserialize(deserializer)?;
         let bytes = STANDARD.decode_to_vec(encoded).map_err(|_| de::Error::custom("no base64"))?;
-        Sealed::new(bytes).map_err(de::Error::custom)
+        SealedValue::new(bytes).map_err(de::Error::custom)
     }
 }
 
 /// A sealed secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Secret {
+pub struct SecretRecord {
     /// `NAME` in `${NAME}`. Only the key has it.
     #[serde(skip)]
     pub name: String,
     /// What the caller sealed.
-    pub sealed: Sealed,
+    pub sealed: SealedValue,
     /// Who set it, as authenticated.
     pub by: String,
     /// When, on the wall clock of the node that was asked. For people; it decides nothing.
     pub at: Timestamp,
 }
 
-impl Keyed for Secret {
+impl KeyedRecord for SecretRecord {
     const SLOT: &'static Slot = &SECRETS;
 
     type Name<'a> = &'a str;
@@ -102,12 +102,12 @@ impl Keyed for Secret {
     }
 
     fn is_key(key: &Key) -> bool {
-        named::name(key).is_some_and(|name| Secret::key_of(&name).is_ok())
+        named::name(key).is_some_and(|name| SecretRecord::key_of(&name).is_ok())
     }
 
     /// The error gives only the position, because the decoder's message would quote the value.
-    fn decode(key: &Key, value: &[u8]) -> Result<Secret, Cause> {
-        let secret: Secret = serde_json::from_slice(value).map_err(|error| {
+    fn decode(key: &Key, value: &[u8]) -> Result<SecretRecord, Cause> {
+        let secret: SecretRecord = serde_json::from_slice(value).map_err(|error| {
             let what = match error.classify() {
                 serde_json::error::Category::Data => "not the record of a secret",
                 _ => "no JSON",
@@ -117,7 +117,7 @@ impl Keyed for Secret {
             let bytes = value.len();
             Cause::Undecodable(format!("{what}, at line {line}, column {column}, of {bytes} bytes").into())
         })?;
-        Ok(Secret { name: named::name(key).unwrap_or_default(), ..secret })
+        Ok(SecretRecord { name: named::name(key).unwrap_or_default(), ..secret })
     }
 }
 
@@ -127,13 +127,13 @@ mod tests {
 
     const VALUE: &str = "TOK_SECRET123";
 
-    fn decode(value: &[u8]) -> Result<Secret, Cause> {
-        Secret::decode(&Secret::key_of("API_KEY").unwrap(), value)
+    fn decode(value: &[u8]) -> Result<SecretRecord, Cause> {
+        SecretRecord::decode(&SecretRecord::key_of("API_KEY").unwrap(), value)
     }
 
-    fn record() -> Secret {
+    fn record() -> SecretRecord {
         let at = "2026-01-02T03:04:05Z".parse().unwrap();
-        Secret { name: "API_KEY".into(), sealed: Sealed::new(VALUE).unwrap(), by: "ada".into(), at }
+        SecretRecord { name: "API_KEY".into(), sealed: SealedValue::new(VALUE).unwrap(), by: "ada".into(), at }
     }
 
     #[test]
@@ -148,8 +148,8 @@ mod tests {
     #[test]
     fn every_byte_comes_back() {
         for bytes in [(0..=255).collect(), vec![0], vec![255; SEALED_BYTES_MAX]] {
-            let sealed = Sealed::new(bytes.clone()).unwrap();
-            let record = Secret { sealed, ..record() };
+            let sealed = SealedValue::new(bytes.clone()).unwrap();
+            let record = SecretRecord { sealed, ..record() };
             assert_eq!(decode(&record.encode()).unwrap().sealed.bytes(), &bytes);
         }
     }
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn a_sealed_value_is_neither_empty_nor_more_than_an_envelope() {
         for (bytes, given) in [(0, "0 bytes"), (SEALED_BYTES_MAX + 1, "131073 bytes")] {
-            let error = Sealed::new(vec![b'x'; bytes]).unwrap_err();
+            let error = SealedValue::new(vec![b'x'; bytes]).unwrap_err();
             assert_eq!((error.what, &*error.given), ("sealed value", given));
         }
     }
@@ -199,11 +199,11 @@ mod tests {
     #[test]
     fn a_name_is_what_a_reference_can_name() {
         for name in ["A", "_", "api_key", "API_KEY_2", "a1", &"A".repeat(1024)] {
-            assert_eq!(Secret::key_of(name).unwrap().as_str(), name);
+            assert_eq!(SecretRecord::key_of(name).unwrap().as_str(), name);
         }
         let long = "A".repeat(1025);
         for name in ["", "1A", "A-B", "A.B", "A B", "é", "${A}", "A=TOK_SECRET123", "a:b", "*", "A\n", &long] {
-            let error = Secret::key_of(name).unwrap_err();
+            let error = SecretRecord::key_of(name).unwrap_err();
             assert_eq!((error.what, &*error.given), ("name", &*format!("{} bytes", name.len())));
             assert!(!error.to_string().contains("TOK_SECRET123"), "{error}");
         }

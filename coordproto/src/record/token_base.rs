@@ -35,7 +35,7 @@ pub fn key(slot: &Slot) -> Key {
 
 /// A period in which a bucket loses no acknowledged write: one stream under one leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Term {
+pub struct LeaderTerm {
     /// When the stream was created.
     pub created: Timestamp,
     /// The server that leads it.
@@ -46,9 +46,9 @@ pub struct Term {
     pub since: Option<String>,
 }
 
-impl Term {
+impl LeaderTerm {
     /// Whether this observed term is the `earlier` one, as far as its observer can tell.
-    pub fn continues(&self, earlier: &Term) -> bool {
+    pub fn continues(&self, earlier: &LeaderTerm) -> bool {
         let has_same_start = self.since.is_none() || self.since == earlier.since;
         self.created == earlier.created && self.leader == earlier.leader && has_same_start
     }
@@ -58,7 +58,7 @@ impl Term {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TermState {
     /// The term.
-    pub term: Term,
+    pub term: LeaderTerm,
     /// The leader's clock and last sequence.
     pub stream: StreamState,
 }
@@ -70,7 +70,7 @@ pub struct BaseRecord {
     pub protocol: u32,
     /// The term for which the base was chosen. Without one, the next claim chooses a new base.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub term: Option<Term>,
+    pub term: Option<LeaderTerm>,
     /// What a claim adds to its revision. It only rises.
     pub base: u64,
     /// No granted token is higher.
@@ -91,7 +91,7 @@ impl BaseRecord {
     }
 
     /// Whether the base was chosen for the observed term.
-    pub fn serves(&self, observed: &Term) -> bool {
+    pub fn serves(&self, observed: &LeaderTerm) -> bool {
         self.term.as_ref().is_some_and(|own| observed.continues(own))
     }
 
@@ -118,10 +118,10 @@ impl BaseRecord {
     /// A value that does not decode, or a later protocol than this build's.
     pub fn decode(value: &[u8]) -> Result<BaseRecord, Cause> {
         #[derive(Deserialize)]
-        struct Versioned {
+        struct ProtocolField {
             protocol: u32,
         }
-        let Versioned { protocol } = serde_json::from_slice(value).map_err(Cause::undecodable)?;
+        let ProtocolField { protocol } = serde_json::from_slice(value).map_err(Cause::undecodable)?;
         if protocol > PROTOCOL {
             return Err(Cause::LaterProtocol(protocol));
         }
@@ -144,8 +144,8 @@ mod tests {
 
     const START: u64 = 1_800_000_000_000_000;
 
-    fn term(leader: &str, since: Option<&str>) -> Term {
-        Term { created: Timestamp::UNIX_EPOCH, leader: leader.to_owned(), since: since.map(str::to_owned) }
+    fn term(leader: &str, since: Option<&str>) -> LeaderTerm {
+        LeaderTerm { created: Timestamp::UNIX_EPOCH, leader: leader.to_owned(), since: since.map(str::to_owned) }
     }
 
     fn state(clock: u64, last_seq: u64) -> TermState {
@@ -195,7 +195,7 @@ mod tests {
         let observed = [term("n1", Some("a")), term("n1", None), term("n1", Some("b")), term("n2", None)];
         assert_eq!(observed.map(|term| term.continues(&stored)), [true, true, false, false]);
         assert!(!stored.continues(&term("n1", None)));
-        assert!(!Term { created: Timestamp::MAX, ..stored.clone() }.continues(&stored));
+        assert!(!LeaderTerm { created: Timestamp::MAX, ..stored.clone() }.continues(&stored));
         assert!(!BaseRecord::above(0).serves(&stored));
     }
 }

@@ -8,39 +8,39 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::{Open, Step, tightest, with_reserved};
+use super::{HoldChange, OpenHolds, tightest, with_reserved};
 use crate::answer::Cause;
-use crate::batch::{self, Batch, Item, Reply};
-use crate::record::budget::{BudgetRecord, Spend};
-use crate::tally::{Charged, Verdict};
+use crate::batch::{self, BatchReply, ChargeBatch, PendingCharge};
+use crate::record::budget::{BudgetRecord, WindowSpend};
+use crate::tally::{ChargeResult, ChargeVerdict};
 use crate::window::{ByPeriod, Windows};
 
 /// What one process writes to a record together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Order {
+pub struct BudgetWrite {
     /// Its name, and its charges.
-    pub batch: Batch,
+    pub batch: ChargeBatch,
     /// The steps, which follow the charges.
-    pub steps: Vec<Step>,
+    pub steps: Vec<HoldChange>,
 }
 
 /// The reply to an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Replied {
+pub struct BudgetWriteReply {
     /// Whether it is counted.
-    pub reply: Reply,
+    pub reply: BatchReply,
     /// The positions of the steps that had no room.
     pub refused: Vec<usize>,
     /// The tokens of the reservations that are open after the write.
     pub reserved: u64,
 }
 
-impl Order {
+impl BudgetWrite {
     /// An order that no other process has yet, so that no removed name can be about it.
-    pub fn new(items: Vec<Item>, steps: Vec<Step>) -> Order {
-        Order { batch: Batch { sender: 0, number: 0, since: u64::MAX, items }, steps }
+    pub fn new(items: Vec<PendingCharge>, steps: Vec<HoldChange>) -> BudgetWrite {
+        BudgetWrite { batch: ChargeBatch { sender: 0, number: 0, since: u64::MAX, items }, steps }
     }
 
     /// Writes it as a message.
@@ -52,7 +52,7 @@ impl Order {
     ///
     /// # Errors
     /// One that does not decode.
-    pub fn decode(message: &[u8]) -> serde_json::Result<Order> {
+    pub fn decode(message: &[u8]) -> serde_json::Result<BudgetWrite> {
         serde_json::from_slice(message)
     }
 
@@ -60,29 +60,33 @@ impl Order {
     ///
     /// # Errors
     /// Reservations that do not decode.
-    pub fn find(&self, record: &BudgetRecord, revision: u64) -> Result<Option<Replied>, Cause> {
+    pub fn find(&self, record: &BudgetRecord, revision: u64) -> Result<Option<BudgetWriteReply>, Cause> {
         batch::find(record, revision, &self.batch)
-            .map(|reply| Ok(self.replied(reply, &Open::of(Some(record))?)))
+            .map(|reply| Ok(self.replied(reply, &OpenHolds::of(Some(record))?)))
             .transpose()
     }
 
-    fn replied(&self, reply: Reply, open: &Open) -> Replied {
+    fn replied(&self, reply: BatchReply, open: &OpenHolds) -> BudgetWriteReply {
         let own = open
             .refused
             .iter()
             .find(|(sender, number, _)| (*sender, *number) == (self.batch.sender, self.batch.number));
-        Replied { reply, refused: own.map(|(.., refused)| refused.clone()).unwrap_or_default(), reserved: open.total() }
+        BudgetWriteReply {
+            reply,
+            refused: own.map(|(.., refused)| refused.clone()).unwrap_or_default(),
+            reserved: open.total(),
+        }
     }
 
     /// The results of the charges, and then of the steps. A step has the counters from before the order.
-    pub fn judge(&self, before: Option<ByPeriod<Spend>>, replied: &Replied) -> Vec<Charged> {
+    pub fn judge(&self, before: Option<ByPeriod<WindowSpend>>, replied: &BudgetWriteReply) -> Vec<ChargeResult> {
         let mut results = batch::judge(before, &self.batch.items);
         let record = before.map(batch::bare);
-        results.extend(self.steps.iter().enumerate().map(|(position, Step { hold, item, .. })| {
+        results.extend(self.steps.iter().enumerate().map(|(position, HoldChange { hold, item, .. })| {
             let usage = crate::tally::used(record.as_ref(), &item.windows);
             let check = item.check.filter(|_| replied.refused.contains(&position));
             let refusal = check.and_then(|(ceilings, _)| tightest(&usage, &ceilings, hold.tokens));
-            Charged { verdict: refusal.map_or(Verdict::Admitted, Verdict::Refused), usage }
+            ChargeResult { verdict: refusal.map_or(ChargeVerdict::Admitted, ChargeVerdict::Refused), usage }
         }));
         for result in &mut results {
             result.usage = with_reserved(result.usage, replied.reserved);
@@ -96,13 +100,13 @@ impl Order {
     }
 }
 
-impl From<Reply> for Replied {
-    fn from(reply: Reply) -> Replied {
-        Replied { reply, refused: Vec::new(), reserved: 0 }
+impl From<BatchReply> for BudgetWriteReply {
+    fn from(reply: BatchReply) -> BudgetWriteReply {
+        BudgetWriteReply { reply, refused: Vec::new(), reserved: 0 }
     }
 }
 
-impl Replied {
+impl BudgetWriteReply {
     /// Writes it as a message.
     pub fn encode(&self) -> Bytes {
         serde_json::to_vec(self).expect("numbers and texts").into()
@@ -112,7 +116,7 @@ impl Replied {
     ///
     /// # Errors
     /// One that does not decode.
-    pub fn decode(message: &[u8]) -> serde_json::Result<Replied> {
+    pub fn decode(message: &[u8]) -> serde_json::Result<BudgetWriteReply> {
         serde_json::from_slice(message)
     }
 }
@@ -128,16 +132,16 @@ pub fn count(
     record: Option<&BudgetRecord>,
     revision: u64,
     written: Timestamp,
-    orders: &[(&Order, bool)],
-) -> Result<(Option<BudgetRecord>, Vec<Replied>), Cause> {
-    let mut open = Open::of(record)?;
+    orders: &[(&BudgetWrite, bool)],
+) -> Result<(Option<BudgetRecord>, Vec<BudgetWriteReply>), Cause> {
+    let mut open = OpenHolds::of(record)?;
     let mut record = record.map(Cow::Borrowed);
     if let Some((windows, now)) = orders.iter().flat_map(|(order, _)| order.times()).max_by_key(|(_, now)| *now) {
         open.expire(&mut record, windows, now);
     }
     let batches = orders.iter().map(|(order, named)| (&order.batch, *named));
     let (mut counted, replies) = batch::count(record.as_deref(), revision, written, batches, |position, tally| {
-        let Order { batch, steps } = orders[position].0;
+        let BudgetWrite { batch, steps } = orders[position].0;
         let refused = Vec::from_iter((0..steps.len()).filter(|step| !open.apply(tally, &steps[*step])));
         open.refused.extend((!refused.is_empty()).then_some((batch.sender, batch.number, refused)));
     });

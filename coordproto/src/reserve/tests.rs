@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::batch::Reply;
+use crate::batch::BatchReply;
 use crate::window::Zone;
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -13,17 +13,22 @@ fn at(minute: i64) -> (Windows, Timestamp) {
     (Windows::at(now, &Zone::parse("zone", "UTC").unwrap()).unwrap(), now)
 }
 
-fn take(tokens: u64, minute: i64) -> Step {
+fn take(tokens: u64, minute: i64) -> HoldChange {
     let (windows, now) = at(minute);
-    Step::take(Hold::new(tokens, MINUTE * 5, now).unwrap(), &windows, Ceilings::parse([("day", 100)]).unwrap(), now)
+    HoldChange::take(
+        TokenHold::new(tokens, MINUTE * 5, now).unwrap(),
+        &windows,
+        Ceilings::parse([("day", 100)]).unwrap(),
+        now,
+    )
 }
 
-fn settle(taken: &Step, tokens: u64, minute: i64) -> Step {
-    Step::settle(taken.hold, tokens, &at(minute).0, at(minute).1)
+fn settle(taken: &HoldChange, tokens: u64, minute: i64) -> HoldChange {
+    HoldChange::settle(taken.hold, tokens, &at(minute).0, at(minute).1)
 }
 
-fn renew(taken: &Step, minute: i64) -> Step {
-    Step::renew(taken.hold, at(minute + 5).1, &at(minute).0, at(minute).1)
+fn renew(taken: &HoldChange, minute: i64) -> HoldChange {
+    HoldChange::renew(taken.hold, at(minute + 5).1, &at(minute).0, at(minute).1)
 }
 
 #[derive(Default)]
@@ -31,17 +36,17 @@ struct Stored(Option<BudgetRecord>, u64);
 
 impl Stored {
     /// Sends the steps twice, as after a lost reply. Returns those that were refused.
-    fn write(&mut self, steps: &[Step]) -> Vec<usize> {
-        let mut order = Order::new(Vec::new(), steps.to_vec());
+    fn write(&mut self, steps: &[HoldChange]) -> Vec<usize> {
+        let mut order = BudgetWrite::new(Vec::new(), steps.to_vec());
         self.1 += 1;
         (order.batch.sender, order.batch.number) = (1, self.1);
-        let order = Order::decode(&order.encode()).unwrap();
+        let order = BudgetWrite::decode(&order.encode()).unwrap();
         let (record, first) = count(self.0.as_ref(), self.1, at(0).1, &[(&order, true)]).unwrap();
         self.0 = Some(BudgetRecord::decode(&record.unwrap().encode()).unwrap());
         let (record, again) = count(self.0.as_ref(), self.1, at(0).1, &[(&order, true)]).unwrap();
-        assert!(record.is_none() && matches!(again[0].reply, Reply::Counted { .. }));
+        assert!(record.is_none() && matches!(again[0].reply, BatchReply::Counted { .. }));
         assert_eq!(order.find(self.0.as_ref().unwrap(), self.1).unwrap().unwrap().refused, first[0].refused);
-        Replied::decode(&again[0].encode()).unwrap().refused
+        BudgetWriteReply::decode(&again[0].encode()).unwrap().refused
     }
 
     /// The spend of the day and of the month, and what is reserved.
@@ -111,16 +116,16 @@ fn hold_that_is_renewed_past_midnight_expires_in_the_new_day() {
 
 #[test]
 fn order_without_steps_keeps_the_holds() {
-    let (mut stored, item) = (Stored::default(), Item { tokens: 5, windows: at(0).0, check: None });
+    let (mut stored, item) = (Stored::default(), PendingCharge { tokens: 5, windows: at(0).0, check: None });
     stored.write(&[take(60, 0)]);
-    let plain = Order::new(vec![item], Vec::new());
+    let plain = BudgetWrite::new(vec![item], Vec::new());
     stored.0 = count(stored.0.as_ref(), 1, at(0).1, &[(&plain, false)]).unwrap().0;
     assert_eq!(stored.meter(0), [5, 5, 60]);
 }
 
 #[test]
 fn hold_has_limits_for_its_tokens_and_its_ttl() {
-    let refused = |(tokens, ttl)| Hold::new(tokens, ttl, at(0).1).err().map(|error| error.what);
+    let refused = |(tokens, ttl)| TokenHold::new(tokens, ttl, at(0).1).err().map(|error| error.what);
     let tries = [(TOKENS_MAX, TTL_MAX), (TOKENS_MAX + 1, MINUTE), (1, TTL_MAX + MINUTE), (1, MINUTE / 61)];
     assert_eq!(tries.map(refused), [None, Some("tokens"), Some("ttl"), Some("ttl")]);
 }
@@ -130,7 +135,7 @@ proptest! {
     fn record_covers_every_call_and_keeps_the_ceiling_under_any_clocks(
         calls in prop::collection::vec((1_u64..40, 0_i64..12, any::<bool>()), 0..40),
     ) {
-        let (mut stored, mut open, mut billed) = (Stored::default(), Vec::<Step>::new(), 0);
+        let (mut stored, mut open, mut billed) = (Stored::default(), Vec::<HoldChange>::new(), 0);
         for (tokens, minute, settles) in calls {
             if settles && !open.is_empty() {
                 let taken = open.swap_remove(tokens as usize % open.len());

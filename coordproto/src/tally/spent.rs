@@ -6,9 +6,9 @@ use std::num::NonZeroU64;
 
 use jiff::SignedDuration;
 
-use super::{Ceilings, Refusal, Usage, Used};
-use crate::record::budget::Scope;
-use crate::record::charge::{Receipt, Spent, SpentWindow};
+use super::{CeilingRefusal, Ceilings, Usage, WindowUsage};
+use crate::record::budget::BudgetScope;
+use crate::record::charge::{ChargeReceipt, Spent, SpentWindow};
 use crate::window::{ByPeriod, Period, Windows, Zone};
 
 impl Spent {
@@ -29,11 +29,11 @@ impl Spent {
     }
 }
 
-impl Receipt {
+impl ChargeReceipt {
     /// The counters of the seat, or of the company if the charge had no seat; or the scope that refused it, and why.
     ///
     /// `None` for a stored receipt that lacks a window which it should have.
-    pub fn result(&self, zone: &Zone) -> Option<Result<Usage, (Scope, Refusal)>> {
+    pub fn result(&self, zone: &Zone) -> Option<Result<Usage, (BudgetScope, CeilingRefusal)>> {
         let Spent { company, seat } = &self.spent;
         let Some(full) = &self.refused_by else {
             let windows = seat.as_ref().unwrap_or(company);
@@ -45,12 +45,13 @@ impl Receipt {
             }));
         };
         let (scope, windows) = match &full.seat {
-            Some(handle) => (Scope::Seat(handle.as_str().into()), seat.as_ref()?),
-            None => (Scope::Org, company),
+            Some(handle) => (BudgetScope::Seat(handle.as_str().into()), seat.as_ref()?),
+            None => (BudgetScope::Org, company),
         };
         let period = Period::ALL.into_iter().find(|period| period.name() == full.period)?;
         let shown = find(windows, period)?;
-        let refusal = Refusal { window: shown.used(period, zone)?.window, used: shown.spent, limit: shown.ceiling? };
+        let refusal =
+            CeilingRefusal { window: shown.used(period, zone)?.window, used: shown.spent, limit: shown.ceiling? };
         Some(Err((scope, refusal)))
     }
 }
@@ -60,10 +61,10 @@ fn find(windows: &[SpentWindow], period: Period) -> Option<&SpentWindow> {
 }
 
 impl SpentWindow {
-    fn used(&self, period: Period, zone: &Zone) -> Option<Used> {
+    fn used(&self, period: Period, zone: &Zone) -> Option<WindowUsage> {
         let last_instant = self.ends_at.checked_sub(SignedDuration::from_nanos(1)).ok()?;
         let window = Windows::at(last_instant, zone).ok()?[period];
         let reserved = self.reserved.map_or(0, NonZeroU64::get);
-        Some(Used { window, spent: self.spent, reserved, refused_at: self.refused_at })
+        Some(WindowUsage { window, spent: self.spent, reserved, refused_at: self.refused_at })
     }
 }

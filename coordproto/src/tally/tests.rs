@@ -17,7 +17,7 @@ fn windows_in(name: &str, at: &str) -> Windows {
 }
 
 fn post_charge(record: Option<&BudgetRecord>, windows: &Windows, tokens: u64) -> (Option<BudgetRecord>, Usage) {
-    let (record, charged) = charge_all(record, [Charge::Post { tokens, windows }]);
+    let (record, charged) = charge_all(record, [TokenCharge::Post { tokens, windows }]);
     (record, charged[0].usage)
 }
 
@@ -40,7 +40,7 @@ impl Scope {
         scope
     }
 
-    fn charge(&mut self, windows: &Windows, ceilings: &Ceilings, tokens: u64, now: &str) -> Charged {
+    fn charge(&mut self, windows: &Windows, ceilings: &Ceilings, tokens: u64, now: &str) -> ChargeResult {
         let (write, charged) = charge(self.0.as_ref(), windows, ceilings, tokens, instant(now));
         self.0 = write.or_else(|| self.0.take());
         assert_eq!(used(self.0.as_ref(), windows), charged.usage, "the answer tells what the next read does");
@@ -68,9 +68,9 @@ impl Scope {
     }
 }
 
-fn refusal(charged: Charged) -> Refusal {
+fn refusal(charged: ChargeResult) -> CeilingRefusal {
     match charged.verdict {
-        Verdict::Refused(refusal) => refusal,
+        ChargeVerdict::Refused(refusal) => refusal,
         other => panic!("{other:?}"),
     }
 }
@@ -93,7 +93,7 @@ fn a_refused_charge_is_counted_and_the_next_is_judged_on_it() {
 fn a_charge_that_fits_to_the_last_token_is_admitted() {
     let (windows, cap) = (windows(NOON), caps(&[("day", 100)]));
     let mut scope = Scope::spent(&windows, 98);
-    assert_eq!(scope.charge(&windows, &cap, 2, NOON).verdict, Verdict::Admitted);
+    assert_eq!(scope.charge(&windows, &cap, 2, NOON).verdict, ChargeVerdict::Admitted);
     assert_eq!(refusal(scope.charge(&windows, &cap, 1, NOON)).used, 101);
 }
 
@@ -107,7 +107,7 @@ fn a_stamp_goes_with_the_next_admitted_charge_and_with_its_window() {
         scope
     };
     let mut raised = full();
-    assert_eq!(raised.charge(&today, &caps(&[("day", 1_000)]), 1, NOON).verdict, Verdict::Admitted);
+    assert_eq!(raised.charge(&today, &caps(&[("day", 1_000)]), 1, NOON).verdict, ChargeVerdict::Admitted);
     assert_eq!(raised.stamps(), [None; 3]);
 
     let mut rolled = full();
@@ -130,7 +130,7 @@ fn admitted_charge_clears_every_stamp_whatever_the_clocks_say() {
     let windows = windows(NOON);
     let mut scope = Scope::spent(&windows, 100);
     refusal(scope.charge(&windows, &caps(&[("day", 100), ("week", 100)]), 1, LATER));
-    assert_eq!(scope.charge(&windows, &caps(&[]), 1, NOON).verdict, Verdict::Admitted);
+    assert_eq!(scope.charge(&windows, &caps(&[]), 1, NOON).verdict, ChargeVerdict::Admitted);
     assert_eq!(scope.stamps(), [None; 3]);
     // A refusal by a slow clock does not move the stamp back.
     for now in [LATER, NOON] {
@@ -169,7 +169,7 @@ fn every_window_is_counted_capped_or_not() {
     let mut scope = Scope::default();
     for day in 1..=20 {
         let at = format!("2026-09-{day:02}T12:00:00Z");
-        assert_eq!(scope.charge(&windows(&at), &caps(&[("day", 10)]), 10, &at).verdict, Verdict::Admitted);
+        assert_eq!(scope.charge(&windows(&at), &caps(&[("day", 10)]), 10, &at).verdict, ChargeVerdict::Admitted);
     }
     // A ceiling on the month finds the month's spend.
     let at = "2026-09-21T12:00:00Z";
@@ -182,7 +182,7 @@ fn a_slot_never_goes_back_when_a_clock_trails() {
     let (today, tomorrow) = (windows("2026-09-30T23:59:58Z"), windows("2026-10-01T00:00:00Z"));
     let cap = caps(&[("day", 100), ("month", 100)]);
     let mut scope = Scope::spent(&today, 70);
-    assert_eq!(scope.charge(&tomorrow, &cap, 60, "2026-10-01T00:00:00Z").verdict, Verdict::Admitted);
+    assert_eq!(scope.charge(&tomorrow, &cap, 60, "2026-10-01T00:00:00Z").verdict, ChargeVerdict::Admitted);
     // The peer that is two seconds behind counts in the window that the record has reached.
     let charged = scope.charge(&today, &cap, 41, "2026-09-30T23:59:58Z");
     let refused = refusal(charged);
@@ -270,10 +270,10 @@ fn a_ceiling_is_at_least_one_token_and_an_absent_one_is_none() {
     );
     let windows = windows(NOON);
     let mut scope = Scope::default();
-    assert_eq!(scope.charge(&windows, &Ceilings::default(), u64::MAX, NOON).verdict, Verdict::Admitted);
+    assert_eq!(scope.charge(&windows, &Ceilings::default(), u64::MAX, NOON).verdict, ChargeVerdict::Admitted);
     assert_eq!(scope.counters(&windows), [u64::MAX; 3], "uncapped and counted");
     let mut scope = Scope::default();
-    assert_eq!(scope.charge(&windows, &caps(&[("month", 1)]), 1, NOON).verdict, Verdict::Admitted);
+    assert_eq!(scope.charge(&windows, &caps(&[("month", 1)]), 1, NOON).verdict, ChargeVerdict::Admitted);
     assert_eq!(refusal(scope.charge(&windows, &caps(&[("month", 1)]), 1, NOON)).used, 2);
 }
 
@@ -283,11 +283,11 @@ fn no_tokens_write_nothing() {
     let cap = caps(&[("day", 10)]);
     for record in [None, Scope::spent(&windows, 10).0] {
         let (write, charged) = charge(record.as_ref(), &windows, &cap, 0, instant(NOON));
-        assert_eq!((write, charged.verdict), (None, Verdict::Admitted));
+        assert_eq!((write, charged.verdict), (None, ChargeVerdict::Admitted));
         assert_eq!(charged.usage, used(record.as_ref(), &windows));
         assert_eq!(post_charge(record.as_ref(), &windows, 0), (None, charged.usage));
     }
-    let nothing = Charge::Post { tokens: 0, windows: &windows };
+    let nothing = TokenCharge::Post { tokens: 0, windows: &windows };
     assert_eq!(charge_all(None, &[nothing; 3]).0, None);
     assert_eq!(charge_all(None, &[]), (None, Vec::new()));
 }
@@ -302,7 +302,7 @@ fn counters_are_exact_beyond_what_a_double_holds_and_stop_at_the_largest() {
     assert_eq!(scope.counters(&windows), [u64::MAX - 1; 3]);
 
     let cap = caps(&[("day", u64::MAX)]);
-    assert_eq!(scope.charge(&windows, &cap, 1, NOON).verdict, Verdict::Admitted, "there is room for one");
+    assert_eq!(scope.charge(&windows, &cap, 1, NOON).verdict, ChargeVerdict::Admitted, "there is room for one");
     assert_eq!(refusal(scope.charge(&windows, &cap, 1, NOON)).used, u64::MAX);
     assert_eq!(refusal(scope.charge(&windows, &cap, u64::MAX, NOON)).used, u64::MAX);
     scope.post(&windows, u64::MAX);
@@ -354,7 +354,7 @@ fn whoever_asks_and_never_charges_leaves_no_spend() {
         assert_eq!(refuse(scope.0.as_ref(), &windows, &cap, instant(NOON)), (None, None));
         assert_eq!(used(scope.0.as_ref(), &windows).day.spent, 40);
     }
-    assert_eq!(scope.charge(&windows, &cap, 10, NOON).verdict, Verdict::Admitted);
+    assert_eq!(scope.charge(&windows, &cap, 10, NOON).verdict, ChargeVerdict::Admitted);
 }
 
 /// Instants within a few days of a boundary of all three periods, on clocks hours apart.
@@ -381,10 +381,10 @@ fn any_charges() -> impl Strategy<Value = Vec<Given>> {
     prop::collection::vec((any_windows(), any_ceilings(), tokens, any::<bool>()), 0..12)
 }
 
-fn as_charge(((windows, now), ceilings, tokens, judged): &Given) -> Charge<'_> {
+fn as_charge(((windows, now), ceilings, tokens, judged): &Given) -> TokenCharge<'_> {
     match judged {
-        true => Charge::Judged { tokens: *tokens, windows, ceilings, now: *now },
-        false => Charge::Post { tokens: *tokens, windows },
+        true => TokenCharge::Judged { tokens: *tokens, windows, ceilings, now: *now },
+        false => TokenCharge::Post { tokens: *tokens, windows },
     }
 }
 
@@ -393,9 +393,9 @@ proptest! {
 
     #[test]
     fn charges_in_one_write_are_judged_as_one_after_another(earlier in any_charges(), given in any_charges()) {
-        let earlier: Vec<Charge<'_>> = earlier.iter().map(as_charge).collect();
+        let earlier: Vec<TokenCharge<'_>> = earlier.iter().map(as_charge).collect();
         let record = charge_all(None, &earlier).0;
-        let together: Vec<Charge<'_>> = given.iter().map(as_charge).collect();
+        let together: Vec<TokenCharge<'_>> = given.iter().map(as_charge).collect();
         let (write, answers) = charge_all(record.as_ref(), &together);
 
         let (mut alone, mut one_by_one, mut wrote) = (record, Vec::new(), false);
@@ -406,7 +406,7 @@ proptest! {
                 written
             } else {
                 let (written, usage) = post_charge(alone.as_ref(), windows, *tokens);
-                one_by_one.push(Charged { verdict: Verdict::Unjudged, usage });
+                one_by_one.push(ChargeResult { verdict: ChargeVerdict::Unjudged, usage });
                 written
             };
             wrote |= written.is_some();
@@ -430,7 +430,7 @@ proptest! {
         for amounts in [&amounts, &turned, &reversed] {
             let charges: Vec<_> = amounts
                 .iter()
-                .map(|tokens| Charge::Judged { tokens: *tokens, windows: &windows, ceilings: &ceilings, now })
+                .map(|tokens| TokenCharge::Judged { tokens: *tokens, windows: &windows, ceilings: &ceilings, now })
                 .collect();
             let record = charge_all(None, &charges).0;
             let usage = used(record.as_ref(), &windows);
@@ -462,13 +462,13 @@ proptest! {
                 })
             };
             match answers[0].verdict {
-                Verdict::Admitted => prop_assert!(*judged && (*tokens == 0 || Period::ALL.into_iter().all(fits))),
-                Verdict::Refused(refusal) => {
+                ChargeVerdict::Admitted => prop_assert!(*judged && (*tokens == 0 || Period::ALL.into_iter().all(fits))),
+                ChargeVerdict::Refused(refusal) => {
                     let full = Period::ALL.into_iter().filter(|period| !fits(*period));
                     let ends_last = full.max_by_key(|period| (before[*period].window.end, *period));
                     prop_assert_eq!(Some(refusal.window), ends_last.map(|period| before[period].window));
                 }
-                Verdict::Unjudged => prop_assert!(!judged),
+                ChargeVerdict::Unjudged => prop_assert!(!judged),
             }
             record = write.or(record);
         }

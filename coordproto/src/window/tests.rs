@@ -166,7 +166,7 @@ fn a_month_is_shorter_than_a_budget_record_is_kept() {
         .iter()
         .flat_map(|zone| (2024..2038).flat_map(move |year| (1..=12).map(move |month| (zone, date(year, month, 1)))))
         .map(|(zone, first)| {
-            let window = zone.window(Label::of(Period::Month, first).unwrap());
+            let window = zone.window(WindowLabel::of(Period::Month, first).unwrap());
             window.end.duration_since(window.start)
         })
         .max()
@@ -178,7 +178,7 @@ fn a_month_is_shorter_than_a_budget_record_is_kept() {
 #[test]
 fn a_label_has_one_text() {
     for text in ["2026-09-23", "2026-W39", "2026-09", "1970-01-01", "1970-W01", "9998-12-31", "9998-12", "2026-W53"] {
-        let label: Label = text.parse().unwrap();
+        let label: WindowLabel = text.parse().unwrap();
         assert_eq!(label.to_string(), text);
     }
     for text in [
@@ -209,7 +209,7 @@ fn a_label_has_one_text() {
         "２026-09",
         "2026-09-23T00:00:00Z",
     ] {
-        let error = text.parse::<Label>().unwrap_err();
+        let error = text.parse::<WindowLabel>().unwrap_err();
         assert!(error.what == "window label" && *error.given == *text, "{error}");
     }
 }
@@ -251,10 +251,10 @@ fn an_instant_that_no_label_can_name_is_a_bad_argument() {
 }
 
 prop_compose! {
-    fn any_label()(period in 0..3_usize, day in 0..2_932_532_i64) -> Label {
+    fn any_label()(period in 0..3_usize, day in 0..2_932_532_i64) -> WindowLabel {
         let first = date(YEAR_MIN, 1, 1);
-        Label::of(Period::ALL[period], first.saturating_add(day.days())).unwrap_or_else(|| {
-            Label::of(Period::ALL[period], first).unwrap()
+        WindowLabel::of(Period::ALL[period], first.saturating_add(day.days())).unwrap_or_else(|| {
+            WindowLabel::of(Period::ALL[period], first).unwrap()
         })
     }
 }
@@ -265,8 +265,8 @@ proptest! {
     #[test]
     fn the_order_of_labels_is_that_of_their_texts_and_of_their_days(a in any_label(), b in any_label()) {
         prop_assert_eq!(a.to_string().parse(), Ok(a));
-        prop_assert_eq!(serde_json::from_str::<Label>(&serde_json::to_string(&a).unwrap()).unwrap(), a);
-        let next = Label::of(a.period(), a.after());
+        prop_assert_eq!(serde_json::from_str::<WindowLabel>(&serde_json::to_string(&a).unwrap()).unwrap(), a);
+        let next = WindowLabel::of(a.period(), a.after());
         prop_assert!(next.is_none_or(|next| a < next && next.first() == a.after()));
         if a.period() == b.period() {
             prop_assert_eq!(a.cmp(&b), a.to_string().cmp(&b.to_string()));

@@ -1,7 +1,7 @@
 //! Reads the node file, and turns it into the settings of a node.
 //!
 //! `${NAME}` stands for a variable of the process. A relative path begins at the file's directory. Without a file, every key
-//! has its default. Uses [`coordproto::node_file`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/saved.rs`.
+//! has its default. Uses [`nodeproto::node_file`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/saved.rs`.
 
 mod api;
 mod cluster;
@@ -21,13 +21,17 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use coordproto::api::ages::Ages;
-use coordproto::company::Problem;
 use coordproto::input::trimmed;
-use coordproto::node_file::{self, CoordinationKind, LogFormat, NodeFile, StreamKind};
-use coordproto::terminal::line;
-use engine::broker::{Access, JoinCredential, Joining, NodeSettings};
+use coordproto::jetstream::ages::BucketAges;
+use crewlet_cluster::broker::{Joining, NodeSettings};
+use crewlet_cluster::certificates::Files;
+use crewlet_state::observe::log;
+use crewlet_state::seal::Keyring;
+use engine::broker::{Access, JoinCredential};
 use engine::input;
+use nodeproto::company::Problem;
+use nodeproto::node_file::{self, CoordinationKind, LogFormat, NodeFile, StreamKind};
+use nodeproto::terminal::line;
 use serde_json::{Map, Value};
 
 pub(crate) use self::data::own_data_dir;
@@ -35,13 +39,10 @@ use self::identity::{Identity, NODE_ID};
 pub(crate) use self::join::JoinFlags;
 pub(crate) use self::logging::json_log;
 pub(crate) use self::report::check;
-use crate::cluster::certificates::Files;
 use crate::control::document::{self, Kind, Parsed, Syntax, TEXT_BYTES_MAX};
 use crate::duties::backups;
 use crate::http::auth::Tokens;
 use crate::http::tls::Certificate;
-use crate::observe::log;
-use crate::seal::Keyring;
 
 /// The most mistakes that an error lists.
 const LISTED_MAX: usize = 100;
@@ -371,7 +372,7 @@ impl<'a> Resolver<'a> {
     }
 
     fn check_seat_ttl(&mut self, coordination: &node_file::Coordination) {
-        let least = coordination.lease_ttl_seconds * u64::from(Ages::FACTOR_MIN);
+        let least = coordination.lease_ttl_seconds * u64::from(BucketAges::FACTOR_MIN);
         if coordination.seat_ttl_seconds.is_some_and(|seconds| seconds < least) {
             let rule = format!("at least {least}: four times coordination.lease_ttl_seconds");
             self.refuse("coordination.seat_ttl_seconds", rule);

@@ -28,7 +28,12 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use engine::broker::{BrokerError, NodeBroker};
+use crewlet_cluster::broker::{NodeBroker, NodeBrokerError};
+use crewlet_state::database::DatabaseError;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::observe::metrics::store::Export;
+use crewlet_state::support::race::unless;
+use engine::broker::BrokerError;
 use engine::env::Env;
 use engine::tasks::{self, Task};
 use futures_util::future::{LocalBoxFuture, join};
@@ -43,10 +48,6 @@ use crate::config::{self, Broker, Settings};
 use crate::control::{self, Control, Seed};
 use crate::http::tls::Certificate;
 use crate::http::{self, Api, metrics, server};
-use crate::local::LocalError;
-use crate::observe::metrics::store::Export;
-use crate::plane::Plane;
-use crate::support::race::unless;
 
 /// How long a node waits at its start for the broker and the activation pointer.
 pub const BOOT_WITHIN: Duration = Duration::from_secs(30 * 60);
@@ -72,7 +73,7 @@ pub enum RunError {
     },
     /// The node's own broker did not start.
     #[error(transparent)]
-    Broker(#[from] BrokerError),
+    Broker(#[from] NodeBrokerError),
     /// The fleet's records cannot be used, and waiting does not help.
     #[error(transparent)]
     Coordination(#[from] engine::Error),
@@ -86,7 +87,7 @@ pub enum RunError {
     },
     /// The node's own database cannot be used.
     #[error(transparent)]
-    Local(#[from] LocalError),
+    Database(#[from] DatabaseError),
     /// Another process serves with the node's id.
     #[error(transparent)]
     IdInUse(#[from] IdInUse),
@@ -96,6 +97,12 @@ pub enum RunError {
     /// The system cannot create a thread.
     #[error("cannot start the watchdog: {0}")]
     Watchdog(io::Error),
+}
+
+impl From<BrokerError> for RunError {
+    fn from(error: BrokerError) -> RunError {
+        RunError::Broker(error.into())
+    }
 }
 
 /// Runs a node until `stop` completes. The output of `stop` is the time that load balancers get to notice the drain.
@@ -158,10 +165,10 @@ async fn run_process(
         Some(address) => Some(HttpServer::start(&env, &api, address, settings.certificate.clone()).await?),
         None => None,
     };
-    let _dropped_lines = tasks::spawn(crate::observe::log::report(env.clone(), api.faults().clone()));
+    let _dropped_lines = tasks::spawn(crewlet_state::observe::log::report(env.clone(), api.faults().clone()));
 
     let join = async |joiner: &FleetJoiner<'_>, broker| {
-        Box::pin(joiner.join(broker, &api)).await.inspect(|(_, plane)| store_metrics.joined(plane))
+        Box::pin(joiner.join(broker, &api)).await.inspect(|(_, fleet_store)| store_metrics.joined(fleet_store))
     };
     let result = tokio::select! {
         result = Box::pin(run_node(&env, settings, seed, &api, join, started, stop)) => result,
@@ -180,7 +187,7 @@ pub(crate) async fn run_node(
     settings: Settings,
     seed: Option<Seed>,
     api: &Api,
-    join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
+    join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, FleetStore), RunError>,
     started: impl FnOnce(&Control),
     stop: impl Future<Output = Duration>,
 ) -> Result<(), RunError> {

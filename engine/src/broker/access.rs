@@ -11,7 +11,7 @@ use async_nats::{ConnectOptions, ServerAddr};
 use coordproto::answer::BadArgument;
 use percent_encoding::percent_decode_str;
 
-use super::account::{Account, Login};
+use super::account::{AccountSettings, OtherLogin};
 use super::secret::Secret;
 use crate::{input, tasks};
 
@@ -65,15 +65,23 @@ pub struct AccessError {
 pub struct Access {
     urls: Vec<String>,
     pub(super) auth: Auth,
-    pub(super) tls: Tls,
-    pub(super) account: Account,
+    pub tls: Tls,
+    pub account: AccountSettings,
 }
 
 impl Access {
+    /// Connects to this member only, and gives up soon after the connection's end. A dropped client would go on
+    /// reconnecting, also to a later server with other passwords.
+    #[doc(hidden)]
+    pub async fn connect_once(&self) -> Result<async_nats::Client, String> {
+        let options = self.connect_options().await.map_err(|error| error.to_string())?.max_reconnects(1);
+        options.ignore_discovered_servers().connect(self.urls()).await.map_err(|error| error.to_string())
+    }
+
     /// Access to an embedded cluster: loopback without TLS, with a user and a password.
-    pub(super) fn embedded(urls: Vec<String>, user: &str, password: &Secret) -> Access {
+    pub fn embedded(urls: Vec<String>, user: &str, password: &Secret) -> Access {
         let auth = Auth::Password { user: user.to_owned(), password: password.clone() };
-        Access { urls, auth, tls: Tls::default(), account: Account::default() }
+        Access { urls, auth, tls: Tls::default(), account: AccountSettings::default() }
     }
 
     /// Access to a NATS that runs elsewhere. `urls` has one or more `nats://[user:password@]host[:port]` or `tls://…`,
@@ -97,7 +105,7 @@ impl Access {
                 (Some(_), Some(_)) => return Err(bad(given, "the same user and password in every URL that has one")),
             }
         }
-        Ok(Access { urls: plain, auth: auth.unwrap_or(Auth::Open), tls, account: Account::default() })
+        Ok(Access { urls: plain, auth: auth.unwrap_or(Auth::Open), tls, account: AccountSettings::default() })
     }
 
     /// The addresses without user and password, for `ConnectOptions::connect`.
@@ -145,8 +153,8 @@ impl Access {
         }
         match &self.account.login {
             None => {}
-            Some(Login::Token(token)) => options = options.token(token.expose().to_owned()),
-            Some(Login::Nkey(seed)) => options = options.nkey(seed.expose().to_owned()),
+            Some(OtherLogin::Token(token)) => options = options.token(token.expose().to_owned()),
+            Some(OtherLogin::Nkey(seed)) => options = options.nkey(seed.expose().to_owned()),
         }
         if self.is_join() {
             tasks::blocking(super::trust::check_system_cas).await.map_err(failed("client", Path::new("TLS")))?;
@@ -165,13 +173,13 @@ impl Access {
     }
 }
 
-pub(super) fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> AccessError {
+pub fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> AccessError {
     let path = path.to_owned();
     move |source| AccessError { what, path, source }
 }
 
 /// Checks that a file can be opened.
-pub(super) async fn readable(what: &'static str, path: &Path) -> Result<(), AccessError> {
+pub async fn readable(what: &'static str, path: &Path) -> Result<(), AccessError> {
     let opened = path.to_owned();
     tasks::blocking(move || std::fs::File::open(opened).map(drop)).await.map_err(failed(what, path))
 }

@@ -10,7 +10,7 @@ use coordproto::slot::SLOTS;
 
 use super::access::{Access, Auth, Tls};
 use super::secret::Secret;
-use super::trust::Trust;
+use super::trust::CertificateTrust;
 
 /// The prefix of the buckets, unless a setting changes it. An embedded cluster has no such setting.
 pub(crate) const DEFAULT_PREFIX: &str = "crewlet";
@@ -22,17 +22,17 @@ const SEED_BYTES: usize = 58;
 
 /// A login that [`Auth`] has no variant for.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Login {
+pub(super) enum OtherLogin {
     Token(Secret),
     Nkey(Secret),
 }
 
 /// How a fleet uses its account.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Account {
-    pub(super) login: Option<Login>,
+pub struct AccountSettings {
+    pub(super) login: Option<OtherLogin>,
     pub(super) tls_first: bool,
-    pub(super) trust: Option<Trust>,
+    pub trust: Option<CertificateTrust>,
     domain: Option<String>,
     prefix: Option<String>,
     bytes: Option<u64>,
@@ -56,7 +56,7 @@ impl Access {
     /// The access has a login already.
     pub fn with_token(mut self, token: Secret) -> Result<Access, BadArgument> {
         self.has_no_login("token")?;
-        self.account.login = Some(Login::Token(token));
+        self.account.login = Some(OtherLogin::Token(token));
         Ok(self)
     }
 
@@ -69,7 +69,7 @@ impl Access {
         if !seed.expose().starts_with("SU") || seed.expose().len() != SEED_BYTES {
             return Err(BadArgument::new("NATS nkey", "***", "a user's seed starts with SU and has 58 characters"));
         }
-        self.account.login = Some(Login::Nkey(seed));
+        self.account.login = Some(OtherLogin::Nkey(seed));
         Ok(self)
     }
 
@@ -144,7 +144,7 @@ impl Access {
 
     /// Whether it comes from [`Access::join`].
     pub fn is_join(&self) -> bool {
-        matches!(self.account.trust, Some(Trust::Members(_)))
+        matches!(self.account.trust, Some(CertificateTrust::Members(_)))
     }
 
     /// Applies the settings of a [`Connect`](crate::Connect). Each one that is set replaces the access's own.

@@ -10,15 +10,15 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::access::Access;
-use super::config::{Config, Passwords, RouteConfig, SYSTEM_USER, TRIAL_USER, USER};
-use super::directory::{self, Directory};
-use super::member::{self, Member};
-use super::ports::Port;
-use super::process::{Exit, Slot, Spawner};
-use super::ready::Prober;
+use super::config::{RouteConfig, SYSTEM_USER, ServerConfig, ServerPasswords, TRIAL_USER, USER};
+use super::directory::{self, BrokerDirectory};
+use super::member::{self, ClusterMember};
+use super::ports::ReservedPort;
+use super::process::{ProcessSpawner, ServerExit, ServerProcess};
+use super::ready::ReadinessProber;
 use super::resolve::resolve;
 use super::routes::Routes;
-use super::{BrokerError, Settings, Storage, Store, SyncInterval, kept, series};
+use super::{BrokerError, ClusterOptions, DataLocation, StreamStorage, SyncInterval, kept, series};
 use crate::env::Env;
 
 /// How long a slow member may delay the start of the next one. Later members dial the earlier ones (see `config`), and
@@ -27,37 +27,37 @@ const ONE_BY_ONE: Duration = Duration::from_secs(1);
 
 /// An embedded NATS with one, three or five servers on loopback.
 ///
-/// [`stop`](Cluster::stop) ends the servers in order. A drop kills and reaps them before it returns. On Linux, the servers
+/// [`stop`](EmbeddedCluster::stop) ends the servers in order. A drop kills and reaps them before it returns. On Linux, the servers
 /// also die with this process. A member that fails is reported and stays down.
-pub struct Cluster {
+pub struct EmbeddedCluster {
     // Drop order: first the servers, then their directory.
-    members: Vec<Member>,
-    directory: Directory,
+    members: Vec<ClusterMember>,
+    directory: BrokerDirectory,
     access: Access,
     system: Access,
-    storage: Storage,
-    exits: watch::Receiver<Vec<Exit>>,
+    storage: StreamStorage,
+    exits: watch::Receiver<Vec<ServerExit>>,
     /// An unused port that members advertise when tests provide the routes.
-    _nowhere: Option<Port>,
+    _nowhere: Option<ReservedPort>,
     env: Env,
 }
 
-impl Cluster {
+impl EmbeddedCluster {
     /// Starts the servers, and waits until the cluster is ready.
     ///
     /// # Errors
     /// An invalid setting, no usable nats-server or directory, a server that ends, or a cluster that is not ready in time.
     /// No process is left behind.
-    pub async fn start(settings: Settings, env: Env) -> Result<Cluster, BrokerError> {
+    pub async fn start(settings: ClusterOptions, env: Env) -> Result<EmbeddedCluster, BrokerError> {
         let began = env.now();
         settings.check()?;
         let within = settings.ready_within;
         let sync = settings.sync;
-        let cluster = Box::pin(Cluster::assemble(settings, env)).await?;
+        let cluster = Box::pin(EmbeddedCluster::assemble(settings, env)).await?;
         for member in &cluster.members {
             member.launch()?;
             let one = std::slice::from_ref(member);
-            match Prober::new(one, &cluster.env, 0).until_answering(ONE_BY_ONE).await {
+            match ReadinessProber::new(one, &cluster.env, 0).until_answering(ONE_BY_ONE).await {
                 // Wait for a slow member together with the others. The error then describes all of them.
                 Ok(()) | Err(BrokerError::NotReady { .. }) => {}
                 Err(error) => return Err(error),
@@ -74,15 +74,15 @@ impl Cluster {
     }
 
     /// Prepares everything except the processes.
-    async fn assemble(settings: Settings, env: Env) -> Result<Cluster, BrokerError> {
-        let Settings { members: count, store, sync, ready_within, lookup, routes: reach } = settings;
+    async fn assemble(settings: ClusterOptions, env: Env) -> Result<EmbeddedCluster, BrokerError> {
+        let ClusterOptions { members: count, store, sync, ready_within, lookup, routes: reach } = settings;
         let binary = resolve(&lookup, &env).await?;
         let (directory, storage) = match &store {
-            Store::Kept(path) => (Directory::kept(path, count, &env).await?, Storage::File),
-            Store::Temporary => (Directory::temporary(&env).await?, Storage::File),
-            Store::Memory => {
+            DataLocation::Kept(path) => (BrokerDirectory::kept(path, count, &env).await?, StreamStorage::File),
+            DataLocation::Temporary => (BrokerDirectory::temporary(&env).await?, StreamStorage::File),
+            DataLocation::Memory => {
                 tracing::warn!(note = "the contents are gone when the servers end", "broker_storage_memory");
-                (Directory::temporary(&env).await?, Storage::Memory)
+                (BrokerDirectory::temporary(&env).await?, StreamStorage::Memory)
             }
         };
         if let SyncInterval::Every(interval) = sync {
@@ -91,34 +91,35 @@ impl Cluster {
             tracing::warn!(interval_ms, note, "broker_sync_interval");
         }
         let system_error = |attempt| move |source| BrokerError::System { attempt, source };
-        let reserve = || Port::reserve().map_err(system_error("reserve a loopback port"));
-        let (passwords, clients): (_, Vec<Port>) = match &store {
-            Store::Kept(_) => {
+        let reserve = || ReservedPort::reserve().map_err(system_error("reserve a loopback port"));
+        let (passwords, clients): (_, Vec<ReservedPort>) = match &store {
+            DataLocation::Kept(_) => {
                 let port = |index| kept::client_port(&directory.member(&format!("n{}", index + 1))?, 0);
                 (kept::passwords(directory.path())?, (0..count).map(port).collect::<Result<_, _>>()?)
             }
-            Store::Temporary | Store::Memory => {
-                let passwords = Passwords::random().map_err(system_error("draw a password"))?;
+            DataLocation::Temporary | DataLocation::Memory => {
+                let passwords = ServerPasswords::random().map_err(system_error("draw a password"))?;
                 (passwords, (0..count).map(|_| reserve()).collect::<Result<_, _>>()?)
             }
         };
-        let routes: Vec<Port> = (0..if count == 1 { 0 } else { count }).map(|_| reserve()).collect::<Result<_, _>>()?;
+        let routes: Vec<ReservedPort> =
+            (0..if count == 1 { 0 } else { count }).map(|_| reserve()).collect::<Result<_, _>>()?;
         let nowhere = match reach {
             Routes::Direct => None,
             Routes::Through(_) => Some(reserve()?),
         };
-        let listening: Vec<_> = routes.iter().map(Port::address).collect();
+        let listening: Vec<_> = routes.iter().map(ReservedPort::address).collect();
         let urls: Vec<String> = clients.iter().map(|port| member::url(port.address())).collect();
 
         let (exit_sender, exits) = watch::channel(Vec::new());
-        let spawner = Spawner::start(directory.lock().clone(), false).map_err(system_error("start a thread"))?;
+        let spawner = ProcessSpawner::start(directory.lock().clone(), false).map_err(system_error("start a thread"))?;
         let spawner = Arc::new(spawner);
         let mut members = Vec::with_capacity(clients.len());
         let mut routes = routes.into_iter();
         for (index, client) in clients.into_iter().enumerate() {
             let name = format!("n{}", index + 1);
             let home = directory.member(&name)?;
-            if matches!(store, Store::Kept(_)) {
+            if matches!(store, DataLocation::Kept(_)) {
                 series::claim(&home, &binary)?;
             }
             let config = home.join("nats.conf");
@@ -137,16 +138,22 @@ impl Cluster {
                 redials: 0,
                 tls: None,
             });
-            let written =
-                Config { name: &name, client: client.address(), jetstream: true, routes, sync, passwords: &passwords };
+            let written = ServerConfig {
+                name: &name,
+                client: client.address(),
+                jetstream: true,
+                routes,
+                sync,
+                passwords: &passwords,
+            };
             written.write(&config).map_err(directory::failed("write", &config))?;
             let through = |user, password| Access::embedded(vec![urls[index].clone()], user, password);
-            members.push(Member {
+            members.push(ClusterMember {
                 index,
                 user: through(USER, &passwords.user),
                 trial: through(TRIAL_USER, &passwords.trial),
                 system: through(SYSTEM_USER, &passwords.system),
-                slot: Slot::new(&name, &env, exit_sender.clone()),
+                slot: ServerProcess::new(&name, &env, exit_sender.clone()),
                 name,
                 binary: binary.path.clone(),
                 config,
@@ -160,11 +167,11 @@ impl Cluster {
         }
         let access = Access::embedded(urls.clone(), USER, &passwords.user);
         let system = Access::embedded(urls, SYSTEM_USER, &passwords.system);
-        Ok(Cluster { members, directory, access, system, storage, exits, _nowhere: nowhere, env })
+        Ok(EmbeddedCluster { members, directory, access, system, storage, exits, _nowhere: nowhere, env })
     }
 
     /// The servers, in order of their names.
-    pub fn members(&self) -> &[Member] {
+    pub fn members(&self) -> &[ClusterMember] {
         &self.members
     }
 
@@ -179,7 +186,7 @@ impl Cluster {
     }
 
     /// The storage type for new streams.
-    pub fn storage(&self) -> Storage {
+    pub fn storage(&self) -> StreamStorage {
         self.storage
     }
 
@@ -189,12 +196,12 @@ impl Cluster {
     }
 
     /// The server exits so far, in order.
-    pub fn exits(&self) -> Vec<Exit> {
+    pub fn exits(&self) -> Vec<ServerExit> {
         self.exits.borrow().clone()
     }
 
-    /// Like [`Cluster::exits`], as a channel. The list only grows.
-    pub fn exit_feed(&self) -> watch::Receiver<Vec<Exit>> {
+    /// Like [`EmbeddedCluster::exits`], as a channel. The list only grows.
+    pub fn exit_feed(&self) -> watch::Receiver<Vec<ServerExit>> {
         self.exits.clone()
     }
 
@@ -210,7 +217,7 @@ impl Cluster {
 
     /// `since` is the number of exits before the wait. A later unexpected exit ends the wait.
     async fn serving(&self, since: usize, within: Duration) -> Result<(), BrokerError> {
-        Prober::new(&self.members, &self.env, since).until_serving(self.storage, within).await
+        ReadinessProber::new(&self.members, &self.env, since).until_serving(self.storage, within).await
     }
 
     /// Stops every server (SIGTERM, and SIGKILL after 10 s), and deletes a temporary directory.
@@ -218,12 +225,12 @@ impl Cluster {
     /// # Errors
     /// If the system refuses a signal. The servers are gone anyway.
     pub async fn stop(self) -> Result<(), BrokerError> {
-        let stopped = join_all(self.members.iter().map(Member::terminate)).await;
+        let stopped = join_all(self.members.iter().map(ClusterMember::terminate)).await;
         stopped.into_iter().collect()
     }
 }
 
-impl Settings {
+impl ClusterOptions {
     /// Checks the settings.
     fn check(&self) -> Result<(), BadArgument> {
         let refused = |rule| Err(BadArgument::new("members", self.members.to_string(), rule));

@@ -17,15 +17,15 @@ use super::secret::Secret;
 use super::{JoinCredential, SyncInterval};
 
 /// The user of the account with the streams.
-pub(super) const USER: &str = "crewlet";
+pub const USER: &str = "crewlet";
 /// The user of the account for readiness checks.
-pub(super) const TRIAL_USER: &str = "trial";
+pub const TRIAL_USER: &str = "trial";
 /// The user of the system account.
-pub(super) const SYSTEM_USER: &str = "system";
+pub const SYSTEM_USER: &str = "system";
 const ROUTE_USER: &str = "route";
 
 /// The file with the [`users`] of a server that listens for clients. It changes apart from the main file.
-pub(super) const USERS_FILE: &str = "users.conf";
+pub const USERS_FILE: &str = "users.conf";
 
 /// A server without JetStream forwards the API to the members. It sets that up at its start, and a reload drops it unless the
 /// file has it too.
@@ -36,51 +36,51 @@ const API_EXPORT: &str = r#", exports: [ { service: "$JS.API.>" } ]"#;
 const ROUTE_PINGS: &str = "  ping_interval: \"5s\"\n  ping_max: 4\n";
 
 /// The passwords of the accounts, and of the routes.
-pub(super) struct Passwords {
-    pub(super) user: Secret,
-    pub(super) trial: Secret,
-    pub(super) system: Secret,
-    pub(super) route: Secret,
+pub struct ServerPasswords {
+    pub user: Secret,
+    pub trial: Secret,
+    pub system: Secret,
+    pub route: Secret,
 }
 
-impl Passwords {
-    pub(super) fn random() -> io::Result<Passwords> {
+impl ServerPasswords {
+    pub fn random() -> io::Result<ServerPasswords> {
         let random = Secret::random;
-        Ok(Passwords { user: random()?, trial: random()?, system: random()?, route: random()? })
+        Ok(ServerPasswords { user: random()?, trial: random()?, system: random()?, route: random()? })
     }
 }
 
 /// The settings of one server's file.
-pub(super) struct Config<'a> {
-    pub(super) name: &'a str,
-    pub(super) client: SocketAddr,
+pub struct ServerConfig<'a> {
+    pub name: &'a str,
+    pub client: SocketAddr,
     /// Whether the server stores streams. One without JetStream sends its clients' requests to the members.
-    pub(super) jetstream: bool,
+    pub jetstream: bool,
     /// The routes to the other servers. `None` for a single server.
-    pub(super) routes: Option<RouteConfig<'a>>,
-    pub(super) sync: SyncInterval,
-    pub(super) passwords: &'a Passwords,
+    pub routes: Option<RouteConfig<'a>>,
+    pub sync: SyncInterval,
+    pub passwords: &'a ServerPasswords,
 }
 
 /// The routes of one server.
-pub(super) struct RouteConfig<'a> {
-    pub(super) cluster: &'a str,
-    pub(super) listen: SocketAddr,
+pub struct RouteConfig<'a> {
+    pub cluster: &'a str,
+    pub listen: SocketAddr,
     /// The number of servers with JetStream.
-    pub(super) members: usize,
+    pub members: usize,
     /// The addresses that this server dials, as `host:port`.
-    pub(super) dialled: Vec<String>,
+    pub dialled: Vec<String>,
     /// Entries of the list that have another address and password, by their position.
-    pub(super) instead: BTreeMap<usize, (String, Secret)>,
+    pub instead: BTreeMap<usize, (String, Secret)>,
     /// The address at which the other servers reach this one, if they cannot see it themselves.
-    pub(super) advertised: Option<String>,
+    pub advertised: Option<String>,
     /// Whether clients learn the client addresses of the other servers.
-    pub(super) clients_roam: bool,
+    pub clients_roam: bool,
     /// The address at which clients on other hosts reach this server, with the certificate of its routes.
-    pub(super) clients_at: Option<String>,
+    pub clients_at: Option<String>,
     /// How often to dial a server again whose address came from another server.
-    pub(super) redials: u32,
-    pub(super) tls: Option<&'a RouteTls>,
+    pub redials: u32,
+    pub tls: Option<&'a RouteTls>,
 }
 
 /// The certificate files for routes between hosts, in PEM. Every server checks the certificates of the others, so each
@@ -142,7 +142,7 @@ fn quoted_path(path: &PathBuf) -> String {
 }
 
 /// The `users` of the account with the streams.
-pub(super) fn users(own: &Secret, credentials: &[JoinCredential]) -> String {
+pub fn users(own: &Secret, credentials: &[JoinCredential]) -> String {
     // The server refuses a user that is listed twice.
     let mut logins = BTreeMap::from_iter(credentials.iter().map(JoinCredential::login));
     logins.insert(USER.to_owned(), own.clone());
@@ -156,8 +156,8 @@ fn quoted(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-impl Config<'_> {
-    pub(super) fn render(&self) -> String {
+impl ServerConfig<'_> {
+    pub fn render(&self) -> String {
         let sync = match self.sync {
             SyncInterval::Always => "always".to_owned(),
             SyncInterval::Every(interval) if interval.subsec_nanos().is_multiple_of(1_000_000) => {
@@ -170,7 +170,7 @@ impl Config<'_> {
         } else {
             String::new()
         };
-        let Passwords { user, trial, system, route } = self.passwords;
+        let ServerPasswords { user, trial, system, route } = self.passwords;
         let trial = trial.expose();
         let system = system.expose();
         let listener = self.routes.as_ref().and_then(|routes| routes.clients_at.as_ref().zip(routes.tls));
@@ -206,7 +206,7 @@ impl Config<'_> {
     }
 
     /// Writes the file. Only its owner can ever read it.
-    pub(super) fn write(&self, path: &Path) -> io::Result<()> {
+    pub fn write(&self, path: &Path) -> io::Result<()> {
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -232,17 +232,17 @@ mod tests {
 
     #[test]
     fn sync_interval_is_not_cut_to_milliseconds() {
-        let (passwords, client) = (Passwords::random().unwrap(), ports(4222)[0]);
+        let (passwords, client) = (ServerPasswords::random().unwrap(), ports(4222)[0]);
         for (micros, written) in [(2_000, "2ms"), (1_500, "1500000ns")] {
             let sync = SyncInterval::Every(std::time::Duration::from_micros(micros));
-            let config = Config { name: "n", client, jetstream: true, routes: None, sync, passwords: &passwords };
+            let config = ServerConfig { name: "n", client, jetstream: true, routes: None, sync, passwords: &passwords };
             assert!(config.render().contains(&format!("sync_interval: \"{written}\"")), "{written}");
         }
     }
 
     /// The file of member `own`, and its route lines.
     fn rendered(reach: &Routes, listening: &[SocketAddr], own: usize) -> (String, BTreeSet<String>) {
-        let passwords = Passwords::random().unwrap();
+        let passwords = ServerPasswords::random().unwrap();
         let routes = RouteConfig {
             cluster: "c",
             listen: listening[own],
@@ -256,7 +256,7 @@ mod tests {
             tls: None,
         };
         let (sync, client, routes) = (SyncInterval::Always, listening[own], Some(routes));
-        let text = Config { name: "n", client, jetstream: true, routes, sync, passwords: &passwords }.render();
+        let text = ServerConfig { name: "n", client, jetstream: true, routes, sync, passwords: &passwords }.render();
         let listed = text.lines().filter(|line| line.contains("nats-route://")).map(str::to_owned).collect();
         (text, listed)
     }

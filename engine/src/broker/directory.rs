@@ -27,16 +27,16 @@ const LOCK_RETRY: Duration = Duration::from_millis(20);
 const TEMPORARY: &str = "crewlet-broker-";
 
 /// A locked directory.
-pub(super) struct Directory {
+pub struct BrokerDirectory {
     path: PathBuf,
     lock: Arc<File>,
     /// Deletes a temporary directory on drop.
     _temporary: Option<tempfile::TempDir>,
 }
 
-impl Directory {
+impl BrokerDirectory {
     /// Creates a directory that is deleted on drop. First deletes those of killed processes.
-    pub(super) async fn temporary(env: &Env) -> Result<Directory, BrokerError> {
+    pub async fn temporary(env: &Env) -> Result<BrokerDirectory, BrokerError> {
         sweep(&std::env::temp_dir());
         let temporary = tempfile::Builder::new()
             .prefix(TEMPORARY)
@@ -44,12 +44,12 @@ impl Directory {
             .map_err(failed("create a directory in", &std::env::temp_dir()))?;
         let path = temporary.path().to_owned();
         let lock = lock(&path, env).await?;
-        Ok(Directory { path, lock, _temporary: Some(temporary) })
+        Ok(BrokerDirectory { path, lock, _temporary: Some(temporary) })
     }
 
     /// Opens the caller's directory, or creates it, and keeps it. The first use records the number of members. Another
     /// number is refused later.
-    pub(super) async fn kept(path: &Path, members: u8, env: &Env) -> Result<Directory, BrokerError> {
+    pub async fn kept(path: &Path, members: u8, env: &Env) -> Result<BrokerDirectory, BrokerError> {
         let path = std::path::absolute(path).map_err(failed("find", path))?;
         private(&path)?;
         let lock = lock(&path, env).await?;
@@ -59,21 +59,21 @@ impl Directory {
             Some(written) => return Err(BrokerError::OtherSize { path, written, asked: members }),
             None => kept::keep(&path, &size, &members.to_string())?,
         }
-        Ok(Directory { path, lock, _temporary: None })
+        Ok(BrokerDirectory { path, lock, _temporary: None })
     }
 
     /// The absolute path.
-    pub(super) fn path(&self) -> &Path {
+    pub fn path(&self) -> &Path {
         &self.path
     }
 
     /// The lock, which members inherit.
-    pub(super) fn lock(&self) -> &Arc<File> {
+    pub fn lock(&self) -> &Arc<File> {
         &self.lock
     }
 
     /// Creates a subdirectory that only its owner can read.
-    pub(super) fn member(&self, name: &str) -> Result<PathBuf, BrokerError> {
+    pub fn member(&self, name: &str) -> Result<PathBuf, BrokerError> {
         let path = self.path.join(name);
         private(&path)?;
         Ok(path)
@@ -165,7 +165,7 @@ fn orphan(dir: &Path, holder: &str) -> Option<Pid> {
 }
 
 /// Adds the attempted action and the path to an I/O error.
-pub(super) fn failed(attempt: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BrokerError {
+pub fn failed(attempt: &'static str, path: &Path) -> impl FnOnce(io::Error) -> BrokerError {
     let path = path.to_owned();
     move |source| BrokerError::Directory { attempt, path, source }
 }

@@ -92,9 +92,9 @@ impl Access {
     /// its own fails. It creates none of the fleet's buckets.
     ///
     /// ```no_run
-    /// # async fn joined(credential: &str) -> Result<(), engine::Error> {
-    /// let access = engine::broker::Access::join("10.0.0.1,10.0.0.2,10.0.0.3", &credential.parse()?)?;
-    /// let coordination = engine::connect_to(access).await?;
+    /// # async fn joined(credential: &str) -> Result<(), crate::Error> {
+    /// let access = crate::broker::Access::join("10.0.0.1,10.0.0.2,10.0.0.3", &credential.parse()?)?;
+    /// let coordination = crate::connect_to(access).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -120,7 +120,7 @@ impl Access {
         let urls = Vec::from_iter(members.split(',').map(str::trim).map(url));
         let (user, password) = credential.login();
         let mut access = Access::external(&urls.join(","), None, Tls::default()).map_err(|_| bad())?;
-        access.account.trust = Some(super::trust::Trust::Members(credential.cas.clone()));
+        access.account.trust = Some(super::trust::CertificateTrust::Members(credential.cas.clone()));
         access.with_password(&user, password)
     }
 }

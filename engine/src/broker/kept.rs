@@ -7,32 +7,33 @@ use std::io::{self, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use super::config::Passwords;
-use super::ports::Port;
+use super::config::ServerPasswords;
+use super::ports::ReservedPort;
 use super::secret::Secret;
 use super::{BrokerError, directory};
 
 /// The passwords in this directory. The first start draws them.
-pub(super) fn passwords(directory: &Path) -> Result<Passwords, BrokerError> {
+pub fn passwords(directory: &Path) -> Result<ServerPasswords, BrokerError> {
     let path = directory.join("passwords");
     if let Some(kept) = read(&path)? {
         let mut lines = kept.lines().filter(|line| !line.is_empty()).map(Secret::new);
         if let (Some(user), Some(trial), Some(system), Some(route)) =
             (lines.next(), lines.next(), lines.next(), lines.next())
         {
-            return Ok(Passwords { user, trial, system, route });
+            return Ok(ServerPasswords { user, trial, system, route });
         }
         let invalid = io::Error::new(io::ErrorKind::InvalidData, "four lines are expected");
         return Err(directory::failed("read the passwords in", &path)(invalid));
     }
-    let fresh = Passwords::random().map_err(|source| BrokerError::System { attempt: "draw a password", source })?;
-    let Passwords { user, trial, system, route } = &fresh;
+    let fresh =
+        ServerPasswords::random().map_err(|source| BrokerError::System { attempt: "draw a password", source })?;
+    let ServerPasswords { user, trial, system, route } = &fresh;
     keep(directory, &path, &[user, trial, system, route].map(Secret::expose).join("\n"))?;
     Ok(fresh)
 }
 
 /// Reserves the port for clients. The choice for port 0 is kept in the directory.
-pub(super) fn client_port(directory: &Path, port: u16) -> Result<Port, BrokerError> {
+pub fn client_port(directory: &Path, port: u16) -> Result<ReservedPort, BrokerError> {
     let path = directory.join("port");
     let at = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     if port != 0 {
@@ -49,12 +50,12 @@ pub(super) fn client_port(directory: &Path, port: u16) -> Result<Port, BrokerErr
 }
 
 /// `kept` is the file that the port comes from.
-pub(super) fn reserve(address: SocketAddr, what: &'static str, kept: Option<PathBuf>) -> Result<Port, BrokerError> {
-    Port::reserve_at(address).map_err(|source| BrokerError::Port { address, what, kept, source })
+pub fn reserve(address: SocketAddr, what: &'static str, kept: Option<PathBuf>) -> Result<ReservedPort, BrokerError> {
+    ReservedPort::reserve_at(address).map_err(|source| BrokerError::Port { address, what, kept, source })
 }
 
 /// The trimmed text of a file. `None` if it does not exist.
-pub(super) fn read(path: &Path) -> Result<Option<String>, BrokerError> {
+pub fn read(path: &Path) -> Result<Option<String>, BrokerError> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(Some(text.trim().to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -63,7 +64,7 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, BrokerError> {
 }
 
 /// As [`read`]. An empty file is an error, which offers the `likely` content.
-pub(super) fn read_filled(path: &Path, likely: &str) -> Result<Option<String>, BrokerError> {
+pub fn read_filled(path: &Path, likely: &str) -> Result<Option<String>, BrokerError> {
     match read(path)? {
         Some(text) if text.trim_matches('\0').is_empty() => {
             let why = format!(
@@ -76,7 +77,7 @@ pub(super) fn read_filled(path: &Path, likely: &str) -> Result<Option<String>, B
 }
 
 /// Renames a complete file into place, because a partial one would lock the owner out.
-pub(super) fn keep(directory: &Path, path: &Path, text: &str) -> Result<(), BrokerError> {
+pub fn keep(directory: &Path, path: &Path, text: &str) -> Result<(), BrokerError> {
     let mut fresh = tempfile::NamedTempFile::new_in(directory).map_err(directory::failed("write in", directory))?;
     writeln!(fresh, "{text}").map_err(directory::failed("write", path))?;
     fresh.as_file().sync_all().map_err(directory::failed("write", path))?;
@@ -85,6 +86,6 @@ pub(super) fn keep(directory: &Path, path: &Path, text: &str) -> Result<(), Brok
 }
 
 /// Makes the renames in a directory survive a power failure.
-pub(super) fn sync(directory: &Path) -> Result<(), BrokerError> {
+pub fn sync(directory: &Path) -> Result<(), BrokerError> {
     fs::File::open(directory).and_then(|opened| opened.sync_all()).map_err(directory::failed("sync", directory))
 }

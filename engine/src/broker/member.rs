@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::access::Access;
-use super::ports::Port;
-use super::process::{Slot, Spawner};
-use super::ready::Prober;
-use super::{BrokerError, Exit};
+use super::ports::ReservedPort;
+use super::process::{ProcessSpawner, ServerProcess};
+use super::ready::ReadinessProber;
+use super::{BrokerError, ServerExit};
 use crate::env::Env;
 
 /// How long a server may take to end after SIGTERM. Then it is killed.
@@ -21,28 +21,28 @@ const STOP_WITHIN: Duration = Duration::from_secs(10);
 const FREEZE_LOOK: Duration = Duration::from_millis(1);
 
 /// One server of a cluster. It keeps its ports and data when it is stopped and started. It never restarts by itself.
-pub struct Member {
-    pub(super) index: usize,
-    pub(super) name: String,
-    pub(super) binary: PathBuf,
-    pub(super) config: PathBuf,
+pub struct ClusterMember {
+    pub index: usize,
+    pub name: String,
+    pub binary: PathBuf,
+    pub config: PathBuf,
     /// The working directory, which contains the data.
-    pub(super) directory: PathBuf,
-    pub(super) client: Port,
-    pub(super) _route: Option<Port>,
+    pub directory: PathBuf,
+    pub client: ReservedPort,
+    pub _route: Option<ReservedPort>,
     /// Access to the account with the streams, through this member only.
-    pub(super) user: Access,
+    pub user: Access,
     /// Access to the account for readiness checks, through this member only.
-    pub(super) trial: Access,
+    pub trial: Access,
     /// Access to the system account, through this member only.
-    pub(super) system: Access,
-    pub(super) slot: Arc<Slot>,
-    pub(super) spawner: Arc<Spawner>,
-    pub(super) ready_within: Duration,
-    pub(super) env: Env,
+    pub system: Access,
+    pub slot: Arc<ServerProcess>,
+    pub spawner: Arc<ProcessSpawner>,
+    pub ready_within: Duration,
+    pub env: Env,
 }
 
-impl Member {
+impl ClusterMember {
     /// The index of this member, from 0.
     pub fn index(&self) -> usize {
         self.index
@@ -119,18 +119,18 @@ impl Member {
     }
 
     /// Starts the server with its data and ports, and waits until it answers. It may still be behind the others: use
-    /// [`Cluster::ready`](super::Cluster::ready) to wait for that.
+    /// [`Cluster::ready`](super::EmbeddedCluster::ready) to wait for that.
     ///
     /// # Errors
     /// If it runs already, cannot be started, ends at once, or does not answer in time.
     pub async fn start(&self) -> Result<(), BrokerError> {
         let since = self.exits().borrow().len();
         self.launch()?;
-        let mut prober = Prober::new(std::slice::from_ref(self), &self.env, since);
+        let mut prober = ReadinessProber::new(std::slice::from_ref(self), &self.env, since);
         prober.until_answering(self.ready_within).await
     }
 
-    /// [`terminate`](Member::terminate), then [`start`](Member::start).
+    /// [`terminate`](ClusterMember::terminate), then [`start`](ClusterMember::start).
     ///
     /// # Errors
     /// As those two.
@@ -140,7 +140,7 @@ impl Member {
     }
 
     /// Starts the process without waiting.
-    pub(super) fn launch(&self) -> Result<(), BrokerError> {
+    pub fn launch(&self) -> Result<(), BrokerError> {
         let mut command = Command::new(&self.binary);
         command.arg("-c").arg(&self.config).current_dir(&self.directory);
         let launched = self.slot.launch(&self.spawner, command).map_err(|source| BrokerError::Spawn {
@@ -156,7 +156,7 @@ impl Member {
     }
 
     /// The exits of all servers of the cluster.
-    pub(super) fn exits(&self) -> tokio::sync::watch::Receiver<Vec<Exit>> {
+    pub fn exits(&self) -> tokio::sync::watch::Receiver<Vec<ServerExit>> {
         self.slot.exits()
     }
 
@@ -166,14 +166,14 @@ impl Member {
     }
 }
 
-impl Drop for Member {
+impl Drop for ClusterMember {
     fn drop(&mut self) {
         self.slot.clear();
     }
 }
 
 /// The client URL of a port on this host.
-pub(super) fn url(mut address: SocketAddr) -> String {
+pub fn url(mut address: SocketAddr) -> String {
     if address.ip().is_unspecified() {
         address.set_ip(std::net::Ipv4Addr::LOCALHOST.into());
     }

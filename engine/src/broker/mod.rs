@@ -1,54 +1,44 @@
-//! The embedded broker: finds or downloads nats-server, and runs a cluster of it.
+//! How a client reaches a NATS: [`Access`] has its addresses, credentials and TLS settings.
 //!
-//! [`Cluster::start`] returns when a write through every member was acknowledged. [`resolve()`] chooses the binary.
-//! [`Access`] describes how to connect, also to a NATS that runs elsewhere. A member that fails is reported and stays down
-//! until the caller starts it.
+//! The rest of this module is the broker of [`embedded`](crate::embedded): it finds or downloads nats-server, and runs a cluster
+//! of it. A member that fails is reported, and stays down until the caller starts it. On macOS, members survive a parent that was
+//! killed by SIGKILL, and another program can take the port of a stopped member. Linux prevents both.
 //!
-//! [`NodeBroker`] runs the one server of a node, alone or in a cluster with the servers of other hosts. It starts a server
-//! that fails again, and refuses a damaged store. [`System`] asks that server about its streams and links.
-//!
-//! On macOS, members survive a parent that was killed by SIGKILL. The port of a stopped member can be taken there. Linux
-//! prevents both.
-//!
-//! Tests: `engine/tests/engine/broker.rs`, `engine/tests/engine/broker_node.rs`, `engine/tests/engine/broker_binary.rs`,
+//! Tests: `engine/tests/engine/broker.rs`, `engine/tests/engine/broker_binary.rs`,
 //! `engine/tests/engine/broker_access.rs`.
 
-mod access;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod access;
 mod account;
-mod blocks;
 mod cluster;
-mod config;
-mod damage;
-mod directory;
-mod disk_probe;
-mod early_election;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod config;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod directory;
 mod join;
-mod kept;
-mod member;
-mod membership;
-mod node;
-mod node_settings;
-mod output;
-mod owner;
-mod patrol;
-mod pem;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod kept;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod member;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod output;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod pem;
 mod ports;
-mod process;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod process;
 mod provision;
-mod raft;
-mod raft_groups;
-mod ready;
-mod replica;
-mod resolve;
-mod restart;
-mod route_certificates;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod ready;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod resolve;
 mod routes;
-mod secret;
-mod series;
-mod server_file;
-mod survivor;
-mod system;
-mod trust;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod secret;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod series;
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub mod trust;
 mod wheel;
 
 use std::fmt;
@@ -60,53 +50,51 @@ use coordproto::answer::BadArgument;
 
 pub use access::{Access, AccessError, Auth, ClientCertificate, Tls};
 pub(crate) use account::DEFAULT_PREFIX;
-pub use cluster::Cluster;
-pub use damage::Damage;
-pub use disk_probe::DiskProbe;
+#[doc(hidden)]
+pub use cluster::EmbeddedCluster;
 pub use join::JoinCredential;
-pub use member::Member;
-pub use membership::{MemberTags, Membership};
-pub use node::{NodeBroker, NodeSettings};
-pub use node_settings::{ClusterSettings, RouteTls, SECRET_BYTES_MIN};
-pub use owner::{LoneData, is_directory_of};
-pub use process::Exit;
-pub use resolve::{Binary, Lookup, Source, Tried, Unresolved, VERSION_MIN, is_supported, resolve};
-pub use restart::{ServerState, Troubles};
-pub use route_certificates::RouteCertificates;
+#[doc(hidden)]
+pub use member::ClusterMember;
+#[doc(hidden)]
+pub use process::ServerExit;
+#[doc(hidden)]
+pub use resolve::{
+    BinaryLookup, BinarySource, FailedLookup, NoServerFound, ServerBinary, VERSION_MIN, is_supported, resolve,
+};
+#[doc(hidden)]
 pub use routes::{Route, Routes};
 pub use secret::Secret;
-pub use server_file::Joining;
-pub use survivor::Survivor;
-pub use system::System;
+#[doc(hidden)]
 pub use trust::crypto_provider;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]
-pub struct Settings {
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub struct ClusterOptions {
     /// The number of servers: 1, 3 or 5.
     pub members: u8,
     /// Where the data is stored.
-    pub store: Store,
+    pub store: DataLocation,
     /// When the servers sync writes to disk.
     pub sync: SyncInterval,
-    /// The time limit of [`Cluster::start`] and [`Member::start`].
+    /// The time limit of [`EmbeddedCluster::start`] and [`ClusterMember::start`].
     pub ready_within: Duration,
     /// Where to find nats-server.
-    pub lookup: Lookup,
+    pub lookup: BinaryLookup,
     /// How the members reach each other. Only fault tests change this.
     pub routes: Routes,
 }
 
-impl Settings {
+impl ClusterOptions {
     /// The defaults: a temporary directory, every write synced, 30 s to become ready, and the nats-server that the
     /// environment selects.
-    pub fn new(members: u8) -> Settings {
-        Settings {
+    pub fn new(members: u8) -> ClusterOptions {
+        ClusterOptions {
             members,
-            store: Store::Temporary,
+            store: DataLocation::Temporary,
             sync: SyncInterval::Always,
             ready_within: Duration::from_secs(30),
-            lookup: Lookup::system(),
+            lookup: BinaryLookup::system(),
             routes: Routes::Direct,
         }
     }
@@ -114,7 +102,8 @@ impl Settings {
 
 /// Where the data of a cluster is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Store {
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub enum DataLocation {
     /// In memory. It is lost when the servers stop. Configuration files still use a temporary directory.
     Memory,
     /// In a directory that is deleted when the cluster stops. After a SIGKILL, the next start deletes it.
@@ -126,6 +115,7 @@ pub enum Store {
 
 /// When the servers sync writes to disk (`sync_interval`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub enum SyncInterval {
     /// Before they acknowledge a write.
     Always,
@@ -134,7 +124,7 @@ pub enum SyncInterval {
 }
 
 impl SyncInterval {
-    fn check(self) -> Result<(), BadArgument> {
+    pub fn check(self) -> Result<(), BadArgument> {
         match self {
             SyncInterval::Every(interval) if interval < Duration::from_millis(1) => {
                 Err(BadArgument::new("sync interval", format!("{interval:?}"), "at least 1ms, or always"))
@@ -155,18 +145,19 @@ impl fmt::Display for SyncInterval {
 
 /// The storage type for new streams (`storage` in a stream's configuration).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Storage {
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub enum StreamStorage {
     /// `file`.
     File,
     /// `memory`.
     Memory,
 }
 
-impl fmt::Display for Storage {
+impl fmt::Display for StreamStorage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Storage::File => "file",
-            Storage::Memory => "memory",
+            StreamStorage::File => "file",
+            StreamStorage::Memory => "memory",
         })
     }
 }
@@ -197,30 +188,9 @@ pub enum BrokerError {
         /// The cause.
         source: io::Error,
     },
-    /// The directory has the data of another node, or of the same node outside this cluster.
-    #[error("broker directory {}: holds the data of {written}, not of {asked}: use another directory. If this is the last member of a lost cluster, run `crewlet recover` instead", path.display())]
-    OtherOwner {
-        /// The directory.
-        path: PathBuf,
-        /// The owner of the data.
-        written: String,
-        /// The node that starts.
-        asked: String,
-    },
-    /// The records of a node that ran alone did not reach its cluster. They are still in the directory.
-    #[error("broker directory {}: cannot bring the records of the lone node into the cluster: {why}", path.display())]
-    Growth {
-        /// The directory.
-        path: PathBuf,
-        /// The cause, and what to do.
-        why: String,
-    },
-    /// Files of the store are damaged, so the server would start with records missing.
-    #[error("broker store damaged: {0}")]
-    Damaged(Box<Damage>),
     /// No usable nats-server was found.
     #[error(transparent)]
-    Binary(#[from] Unresolved),
+    Binary(#[from] NoServerFound),
     /// The server is older than the one that wrote the store, so it could drop records.
     #[error(
         "broker directory {}: nats-server {version} does not start on this store, because {why}. Set \
@@ -294,7 +264,7 @@ pub enum BrokerError {
     )]
     Exited {
         /// The exit.
-        exit: Exit,
+        exit: ServerExit,
     },
     /// The cluster is not ready in time.
     #[error("broker not ready after {} ms: {standing}", within.as_millis())]

@@ -25,42 +25,44 @@ const WRITES_END: [&str; 4] =
 
 /// A line that calls for action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Alarm {
+pub enum ServerAlarm {
     /// A write failed, in these words.
     Write(String),
     /// This file has a broken record. Its path is below the server's directory.
     Damage(PathBuf),
 }
 
-impl Alarm {
-    pub(super) fn of(line: &str) -> Option<Alarm> {
-        let (Level::Error | Level::Warn, text) = parse(line) else { return None };
+impl ServerAlarm {
+    pub fn of(line: &str) -> Option<ServerAlarm> {
+        let (ServerLogLevel::Error | ServerLogLevel::Warn, text) = parse(line) else { return None };
         if WRITES_END.iter().any(|part| text.contains(part)) {
-            return Some(Alarm::Write(text.split_once(WRITES_END[0]).map_or(text, |(_, cause)| cause).to_owned()));
+            return Some(ServerAlarm::Write(
+                text.split_once(WRITES_END[0]).map_or(text, |(_, cause)| cause).to_owned(),
+            ));
         }
         let (_, rest) = text.split_once("corrupt record state in ")?;
-        Some(Alarm::Damage(rest.split_once(": ")?.0.into()))
+        Some(ServerAlarm::Damage(rest.split_once(": ")?.0.into()))
     }
 }
 
 /// The words of a line about a route that TLS refused. A probe of the port ends in EOF, and does not count.
-pub(super) fn failed_handshake(line: &str) -> Option<&str> {
+pub fn failed_handshake(line: &str) -> Option<&str> {
     line.split_once("TLS route handshake error: ").map(|(_, words)| words).filter(|words| words.contains("tls: "))
 }
 
 /// The last lines of one server run.
 #[derive(Default)]
-pub(super) struct Tail(VecDeque<String>);
+pub(super) struct LastLines(VecDeque<String>);
 
-impl Tail {
+impl LastLines {
     /// Logs a line with the target `nats_server`, and keeps it.
     pub(super) fn line(&mut self, member: &str, line: String) {
         let (level, text) = parse(&line);
         match level {
-            Level::Error => tracing::error!(target: "nats_server", member, "{text}"),
-            Level::Warn => tracing::warn!(target: "nats_server", member, "{text}"),
-            Level::Debug => tracing::debug!(target: "nats_server", member, "{text}"),
-            Level::Trace => tracing::trace!(target: "nats_server", member, "{text}"),
+            ServerLogLevel::Error => tracing::error!(target: "nats_server", member, "{text}"),
+            ServerLogLevel::Warn => tracing::warn!(target: "nats_server", member, "{text}"),
+            ServerLogLevel::Debug => tracing::debug!(target: "nats_server", member, "{text}"),
+            ServerLogLevel::Trace => tracing::trace!(target: "nats_server", member, "{text}"),
         }
         if self.0.len() == KEPT {
             self.0.pop_front();
@@ -75,7 +77,7 @@ impl Tail {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Level {
+enum ServerLogLevel {
     Error,
     Warn,
     Debug,
@@ -83,23 +85,25 @@ enum Level {
 }
 
 /// Splits a line into level and text. Lines without a level tag are errors: a refused configuration or a crash.
-fn parse(line: &str) -> (Level, &str) {
+fn parse(line: &str) -> (ServerLogLevel, &str) {
     let Some((tag, text)) = line
         .strip_prefix('[')
         .and_then(|rest| rest.split_once("] ["))
         .filter(|(pid, _)| pid.bytes().all(|byte| byte.is_ascii_digit()))
         .and_then(|(_, rest)| rest.split_once(']'))
     else {
-        return (Level::Error, line);
+        return (ServerLogLevel::Error, line);
     };
     let level = match tag {
-        "INF" | "DBG" => Level::Debug,
-        "TRC" => Level::Trace,
-        _ if ROUTINE.iter().any(|start| text.trim_start().starts_with(start)) || is_end_of_route(text) => Level::Debug,
+        "INF" | "DBG" => ServerLogLevel::Debug,
+        "TRC" => ServerLogLevel::Trace,
+        _ if ROUTINE.iter().any(|start| text.trim_start().starts_with(start)) || is_end_of_route(text) => {
+            ServerLogLevel::Debug
+        }
         // A probe of the port for clients.
-        _ if text.contains(" - cid:") && text.ends_with("TLS handshake error: EOF") => Level::Debug,
-        "WRN" => Level::Warn,
-        _ => Level::Error,
+        _ if text.contains(" - cid:") && text.ends_with("TLS handshake error: EOF") => ServerLogLevel::Debug,
+        "WRN" => ServerLogLevel::Warn,
+        _ => ServerLogLevel::Error,
     };
     (level, text.trim())
 }
@@ -116,36 +120,37 @@ mod tests {
 
     #[test]
     fn levels_follow_the_tag() {
-        assert_eq!(parse("[12] [INF] Server is ready"), (Level::Debug, "Server is ready"));
-        assert_eq!(parse("[12] [WRN] slow"), (Level::Warn, "slow"));
-        assert_eq!(parse("[12] [ERR] [x] y"), (Level::Error, "[x] y"));
-        assert_eq!(parse("[12] [FTL] gone"), (Level::Error, "gone"));
-        assert_eq!(parse("[12] [WRN] Plaintext passwords detected, use nkeys or bcrypt").0, Level::Debug);
+        assert_eq!(parse("[12] [INF] Server is ready"), (ServerLogLevel::Debug, "Server is ready"));
+        assert_eq!(parse("[12] [WRN] slow"), (ServerLogLevel::Warn, "slow"));
+        assert_eq!(parse("[12] [ERR] [x] y"), (ServerLogLevel::Error, "[x] y"));
+        assert_eq!(parse("[12] [FTL] gone"), (ServerLogLevel::Error, "gone"));
+        assert_eq!(parse("[12] [WRN] Plaintext passwords detected, use nkeys or bcrypt").0, ServerLogLevel::Debug);
         let route = "[12] [ERR] Error trying to connect to route (attempt";
-        assert_eq!(parse(&format!("{route} 1): dial tcp")).0, Level::Debug);
-        assert_eq!(parse(&format!("{route} 3600): dial tcp")).0, Level::Error);
+        assert_eq!(parse(&format!("{route} 1): dial tcp")).0, ServerLogLevel::Debug);
+        assert_eq!(parse(&format!("{route} 3600): dial tcp")).0, ServerLogLevel::Error);
         let flush = |what| format!("[12] [ERR] 127.0.0.1:1 - {what}:11 - Error flushing: writev tcp: broken pipe");
-        assert_eq!((parse(&flush("rid")).0, parse(&flush("cid")).0), (Level::Debug, Level::Error));
+        assert_eq!((parse(&flush("rid")).0, parse(&flush("cid")).0), (ServerLogLevel::Debug, ServerLogLevel::Error));
         let refused = "nats-server: nats.conf:3:1: unknown field";
-        assert_eq!(parse(refused), (Level::Error, refused));
-        assert_eq!(parse("panic: [1] [INF] x").0, Level::Error);
+        assert_eq!(parse(refused), (ServerLogLevel::Error, refused));
+        assert_eq!(parse("panic: [1] [INF] x").0, ServerLogLevel::Error);
     }
 
     #[test]
     fn failed_write_and_broken_record_are_alarms_and_a_lost_quorum_is_not() {
-        let write = Alarm::of("[1] [ERR] RAFT [a - b] Critical write error: write data/2.blk: file too large");
-        assert_eq!(write, Some(Alarm::Write("write data/2.blk: file too large".to_owned())));
+        let write = ServerAlarm::of("[1] [ERR] RAFT [a - b] Critical write error: write data/2.blk: file too large");
+        assert_eq!(write, Some(ServerAlarm::Write("write data/2.blk: file too large".to_owned())));
         let full = "JetStream out of resources, will be DISABLED";
-        assert_eq!(Alarm::of(&format!("[1] [ERR] {full}")), Some(Alarm::Write(full.to_owned())));
-        let broken = Alarm::of("[1] [WRN] Filestore [S] indexCacheBuf corrupt record state in data/1.blk: dlen 111");
-        assert_eq!(broken, Some(Alarm::Damage("data/1.blk".into())));
-        assert_eq!(Alarm::of("[1] [WRN] JetStream cluster stream 'CREWLET > S' has NO quorum, stalled"), None);
-        assert_eq!(Alarm::of("[1] [WRN] Filestore [S] Stream state too short (1 bytes)"), None);
+        assert_eq!(ServerAlarm::of(&format!("[1] [ERR] {full}")), Some(ServerAlarm::Write(full.to_owned())));
+        let broken =
+            ServerAlarm::of("[1] [WRN] Filestore [S] indexCacheBuf corrupt record state in data/1.blk: dlen 111");
+        assert_eq!(broken, Some(ServerAlarm::Damage("data/1.blk".into())));
+        assert_eq!(ServerAlarm::of("[1] [WRN] JetStream cluster stream 'CREWLET > S' has NO quorum, stalled"), None);
+        assert_eq!(ServerAlarm::of("[1] [WRN] Filestore [S] Stream state too short (1 bytes)"), None);
     }
 
     #[test]
     fn the_last_lines_are_kept() {
-        let mut tail = Tail::default();
+        let mut tail = LastLines::default();
         (0..50).for_each(|n| tail.line("n1", format!("[1] [INF] {n}")));
         let lines = tail.into_lines();
         assert_eq!((lines.len(), lines[0].as_str(), lines[19].as_str()), (20, "[1] [INF] 30", "[1] [INF] 49"));

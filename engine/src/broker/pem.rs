@@ -33,7 +33,7 @@ pub(super) fn for_client(mut options: ConnectOptions, tls: &Tls) -> Result<Conne
 }
 
 /// Checks the files of the routes. With `uses_copies`, it replaces each by a copy in the server's private directory.
-pub(super) fn for_server(
+pub fn for_server(
     RouteTls { certificate, key, ca }: &mut RouteTls,
     home: &Path,
     uses_copies: bool,

@@ -15,25 +15,25 @@ use std::net::{Ipv4Addr, SocketAddr};
 use tokio::net::TcpSocket;
 
 /// A reserved port.
-pub(super) struct Port {
+pub struct ReservedPort {
     address: SocketAddr,
     #[cfg(target_os = "linux")]
     _held: TcpSocket,
 }
 
-impl Port {
+impl ReservedPort {
     /// Reserves a free port on loopback until this is dropped.
-    pub(super) fn reserve() -> io::Result<Port> {
-        Port::reserve_at((Ipv4Addr::LOCALHOST, 0).into())
+    pub fn reserve() -> io::Result<ReservedPort> {
+        ReservedPort::reserve_at((Ipv4Addr::LOCALHOST, 0).into())
     }
 
     /// Reserves this address until this is dropped. Fails if another program listens there.
-    pub(super) fn reserve_at(address: SocketAddr) -> io::Result<Port> {
+    pub(super) fn reserve_at(address: SocketAddr) -> io::Result<ReservedPort> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         let address = socket.local_addr()?;
-        Ok(Port {
+        Ok(ReservedPort {
             address,
             #[cfg(target_os = "linux")]
             _held: socket,
@@ -41,7 +41,7 @@ impl Port {
     }
 
     /// The address.
-    pub(super) fn address(&self) -> SocketAddr {
+    pub fn address(&self) -> SocketAddr {
         self.address
     }
 }
@@ -52,7 +52,7 @@ mod tests {
 
     #[test]
     fn a_held_port_is_given_to_its_server_and_to_no_one_else() {
-        let held = Port::reserve().unwrap();
+        let held = ReservedPort::reserve().unwrap();
         // More attempts than the kernel has ephemeral ports of one parity, so it offers every free port.
         for _ in 0..40_000 {
             let other = TcpSocket::new_v4().unwrap();

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions};
 use tokio::sync::watch;
 
-use super::output::{Alarm, Tail};
+use super::output::{LastLines, ServerAlarm};
 use crate::env::{Env, Instant};
 use crate::tasks;
 
@@ -30,7 +30,7 @@ const TIMER_SLACK_NS: u64 = 1_000_000;
 
 /// The exit of one server run.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Exit {
+pub struct ServerExit {
     /// The member's name.
     pub member: String,
     /// The number of this run, from 1.
@@ -47,21 +47,21 @@ pub struct Exit {
     pub last_lines: Vec<String>,
 }
 
-type Request = (Command, mpsc::SyncSender<io::Result<Child>>);
+type SpawnRequest = (Command, mpsc::SyncSender<io::Result<Child>>);
 
 /// The thread that starts the children.
-pub(super) struct Spawner {
-    requests: Option<mpsc::Sender<Request>>,
+pub struct ProcessSpawner {
+    requests: Option<mpsc::Sender<SpawnRequest>>,
     thread: Option<JoinHandle<()>>,
     hands_over: bool,
 }
 
-impl Spawner {
+impl ProcessSpawner {
     /// Starts the thread. Children inherit `lock` and hold it until they end.
     ///
     /// A server that `hands_over` gets SIGTERM when this process dies, so that its buckets need no election.
-    pub(super) fn start(lock: Arc<File>, hands_over: bool) -> io::Result<Spawner> {
-        let (requests, inbox) = mpsc::channel::<Request>();
+    pub fn start(lock: Arc<File>, hands_over: bool) -> io::Result<ProcessSpawner> {
+        let (requests, inbox) = mpsc::channel::<SpawnRequest>();
         let thread = tasks::thread("broker-spawner", move || {
             // Children inherit the timer slack of this thread.
             #[cfg(target_os = "linux")]
@@ -74,7 +74,7 @@ impl Spawner {
                 debug_assert!(answer.is_ok(), "the asker waits for its answer");
             }
         })?;
-        Ok(Spawner { requests: Some(requests), thread: Some(thread), hands_over })
+        Ok(ProcessSpawner { requests: Some(requests), thread: Some(thread), hands_over })
     }
 
     /// Starts a process. Blocks for one fork and exec.
@@ -87,7 +87,7 @@ impl Spawner {
     }
 }
 
-impl Drop for Spawner {
+impl Drop for ProcessSpawner {
     fn drop(&mut self) {
         drop(self.requests.take());
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
@@ -120,36 +120,36 @@ fn bind_to_this_thread(command: &mut Command, lock: Arc<File>, signal: Signal) {
 }
 
 /// The process of one member, if it runs.
-pub(super) struct Slot {
+pub struct ServerProcess {
     member: String,
     env: Env,
-    running: Mutex<Option<Running>>,
-    exits: watch::Sender<Vec<Exit>>,
+    running: Mutex<Option<RunningServer>>,
+    exits: watch::Sender<Vec<ServerExit>>,
     /// The first alarm in the output of the current run.
-    alarm: watch::Sender<Option<Alarm>>,
+    alarm: watch::Sender<Option<ServerAlarm>>,
     /// The last TLS handshake that failed.
     handshake: Mutex<Option<(Instant, String)>>,
-    launch: Mutex<Launches>,
+    launch: Mutex<LaunchState>,
 }
 
-struct Running {
+struct RunningServer {
     child: Child,
     run: u32,
     expected: bool,
 }
 
 #[derive(Default)]
-struct Launches {
+struct LaunchState {
     /// No process starts any more.
     closed: bool,
     count: u32,
     watcher: Option<JoinHandle<()>>,
 }
 
-impl Slot {
+impl ServerProcess {
     /// An empty slot. It reports exits to `exits`.
-    pub(super) fn new(member: &str, env: &Env, exits: watch::Sender<Vec<Exit>>) -> Arc<Slot> {
-        Arc::new(Slot {
+    pub fn new(member: &str, env: &Env, exits: watch::Sender<Vec<ServerExit>>) -> Arc<ServerProcess> {
+        Arc::new(ServerProcess {
             member: member.to_owned(),
             env: env.clone(),
             running: Mutex::new(None),
@@ -161,7 +161,11 @@ impl Slot {
     }
 
     /// Starts a process and returns its id. Returns `None` if one runs already.
-    pub(super) fn launch(self: &Arc<Slot>, spawner: &Spawner, mut command: Command) -> io::Result<Option<u32>> {
+    pub fn launch(
+        self: &Arc<ServerProcess>,
+        spawner: &ProcessSpawner,
+        mut command: Command,
+    ) -> io::Result<Option<u32>> {
         let mut launch = self.launch.lock();
         if launch.closed {
             return Err(io::Error::other("the broker is stopping"));
@@ -178,7 +182,7 @@ impl Slot {
         let child = spawner.spawn(command)?;
         let pid = child.id();
         launch.count += 1;
-        *self.running.lock() = Some(Running { child, run: launch.count, expected: false });
+        *self.running.lock() = Some(RunningServer { child, run: launch.count, expected: false });
         let watched = self.clone();
         match tasks::thread(&format!("broker-{}", self.member), move || watched.watch(stderr)) {
             Ok(watcher) => {
@@ -189,7 +193,7 @@ impl Slot {
             }
             Err(error) => {
                 let running = self.running.lock().take();
-                if let Some(Running { mut child, .. }) = running {
+                if let Some(RunningServer { mut child, .. }) = running {
                     child.kill().and_then(|()| child.wait())?;
                 }
                 Err(error)
@@ -199,12 +203,12 @@ impl Slot {
 
     /// Copies the process's output until it ends, then waits for the exit and reports it.
     fn watch(&self, stderr: PipeReader) {
-        let mut tail = Tail::default();
+        let mut tail = LastLines::default();
         for line in BufReader::new(stderr).split(b'\n') {
             match line {
                 Ok(line) => {
                     let line = String::from_utf8_lossy(&line).into_owned();
-                    if let Some(alarm) = Alarm::of(&line).filter(|_| self.alarm.borrow().is_none()) {
+                    if let Some(alarm) = ServerAlarm::of(&line).filter(|_| self.alarm.borrow().is_none()) {
                         self.alarm.send_replace(Some(alarm));
                     }
                     if let Some(words) = super::output::failed_handshake(&line) {
@@ -224,16 +228,23 @@ impl Slot {
             while ended().is_err_and(|error| error == rustix::io::Errno::INTR) {}
         }
         let mut running = self.running.lock();
-        let Some(Running { mut child, run, expected }) = running.take() else { return };
+        let Some(RunningServer { mut child, run, expected }) = running.take() else { return };
         let status = match child.wait() {
             Ok(status) => status.to_string(),
             Err(error) => format!("unknown: {error}"),
         };
         drop(running);
         let member = self.member.clone();
-        let exit =
-            Exit { member, run, pid: child.id(), at: self.env.now(), status, expected, last_lines: tail.into_lines() };
-        let Exit { member, pid, status, .. } = &exit;
+        let exit = ServerExit {
+            member,
+            run,
+            pid: child.id(),
+            at: self.env.now(),
+            status,
+            expected,
+            last_lines: tail.into_lines(),
+        };
+        let ServerExit { member, pid, status, .. } = &exit;
         if expected {
             tracing::info!(member, pid, status, "broker_member_exit");
         } else {
@@ -243,12 +254,12 @@ impl Slot {
         self.exits.send_modify(|exits| exits.push(exit));
     }
 
-    pub(super) fn failed_handshake(&self, within: std::time::Duration) -> Option<String> {
+    pub fn failed_handshake(&self, within: std::time::Duration) -> Option<String> {
         self.handshake.lock().clone().filter(|(at, _)| self.env.now().since(*at) < within).map(|(_, words)| words)
     }
 
     /// The process id, if it runs.
-    pub(super) fn pid(&self) -> Option<u32> {
+    pub fn pid(&self) -> Option<u32> {
         self.running.lock().as_ref().map(|running| running.child.id())
     }
 
@@ -256,7 +267,7 @@ impl Slot {
     /// `expected`, a later exit counts as expected.
     fn signal(&self, signal: Signal, expected: bool) -> io::Result<Option<u32>> {
         let mut running = self.running.lock();
-        let Some(Running { child, run, expected: marked }) = &mut *running else { return Ok(None) };
+        let Some(RunningServer { child, run, expected: marked }) = &mut *running else { return Ok(None) };
         let pid = as_pid(child.id()).ok_or_else(|| io::Error::other("not a process id"))?;
         *marked |= expected;
         if signal == Signal::KILL {
@@ -269,14 +280,14 @@ impl Slot {
 
     /// Freezes the process (SIGSTOP). Its threads stop one after another; see [`stopped`](Self::stopped). Returns the run,
     /// or `None`.
-    pub(super) fn stop(&self) -> io::Result<Option<u32>> {
+    pub fn stop(&self) -> io::Result<Option<u32>> {
         self.signal(Signal::STOP, false)
     }
 
     /// Whether every thread of this run is frozen, or the run has ended.
-    pub(super) fn stopped(&self, run: u32) -> io::Result<bool> {
+    pub fn stopped(&self, run: u32) -> io::Result<bool> {
         let running = self.running.lock();
-        let Some(Running { child, .. }) = running.as_ref().filter(|running| running.run == run) else {
+        let Some(RunningServer { child, .. }) = running.as_ref().filter(|running| running.run == run) else {
             return Ok(true);
         };
         let pid = as_pid(child.id()).ok_or_else(|| io::Error::other("not a process id"))?;
@@ -290,48 +301,48 @@ impl Slot {
     }
 
     /// Asks the process to end (SIGTERM), also when it is frozen. Returns the run, or `None`.
-    pub(super) fn terminate(&self) -> io::Result<Option<u32>> {
+    pub fn terminate(&self) -> io::Result<Option<u32>> {
         let run = self.signal(Signal::TERM, true)?;
         self.signal(Signal::CONT, true)?;
         Ok(run)
     }
 
     /// Kills the process (SIGKILL). Returns the run, or `None`.
-    pub(super) fn kill(&self) -> io::Result<Option<u32>> {
+    pub fn kill(&self) -> io::Result<Option<u32>> {
         self.signal(Signal::KILL, true)
     }
 
     /// Kills the process, unless it is frozen. Its exit counts as unexpected.
-    pub(super) fn crash(&self) -> io::Result<bool> {
+    pub fn crash(&self) -> io::Result<bool> {
         let run = self.launch.lock().count;
         Ok(!self.stopped(run)? && self.signal(Signal::KILL, false)?.is_some())
     }
 
     /// The reported exits of the whole cluster.
-    pub(super) fn exits(&self) -> watch::Receiver<Vec<Exit>> {
+    pub fn exits(&self) -> watch::Receiver<Vec<ServerExit>> {
         self.exits.subscribe()
     }
 
     /// The first alarm in the output of the current run.
-    pub(super) fn alarms(&self) -> watch::Receiver<Option<Alarm>> {
+    pub fn alarms(&self) -> watch::Receiver<Option<ServerAlarm>> {
         self.alarm.subscribe()
     }
 
     /// Waits until the exit of this run is reported.
-    pub(super) async fn ended(&self, run: u32) {
+    pub async fn ended(&self, run: u32) {
         let mut exits = self.exits();
-        let reported = |exit: &Exit| exit.member == self.member && exit.run == run;
+        let reported = |exit: &ServerExit| exit.member == self.member && exit.run == run;
         let seen = exits.wait_for(|exits| exits.iter().any(reported)).await;
         debug_assert!(seen.is_ok(), "the slot keeps a sender");
     }
 
     /// Refuses every later start. The process that runs goes on.
-    pub(super) fn close(&self) {
+    pub fn close(&self) {
         self.launch.lock().closed = true;
     }
 
     /// Kills the process if it runs, and waits until its exit is reported. Refuses every later start.
-    pub(super) fn clear(&self) {
+    pub fn clear(&self) {
         self.close();
         if let Err(error) = self.kill() {
             tracing::error!(member = self.member, %error, "broker_member_not_killed");
@@ -360,7 +371,7 @@ mod tests {
     #[test]
     fn spawn_sets_the_timer_slack_of_the_child_only() {
         let own = rustix::thread::current_timer_slack().unwrap();
-        let spawner = Spawner::start(Arc::new(tempfile::tempfile().unwrap()), false).unwrap();
+        let spawner = ProcessSpawner::start(Arc::new(tempfile::tempfile().unwrap()), false).unwrap();
         let mut command = Command::new("cat");
         command.arg("/proc/self/timerslack_ns").stdout(Stdio::piped());
         let output = spawner.spawn(command).unwrap().wait_with_output().unwrap();

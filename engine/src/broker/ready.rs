@@ -20,8 +20,8 @@ use futures_util::stream::StreamExt;
 use serde::Deserialize;
 
 use super::access::Access;
-use super::member::Member;
-use super::{BrokerError, Exit, Storage};
+use super::member::ClusterMember;
+use super::{BrokerError, ServerExit, StreamStorage};
 use crate::env::Env;
 
 /// How long one request may take, so that a frozen member does not delay the others. Requests without a reply are repeated.
@@ -35,27 +35,27 @@ const PROBE_SUBJECT: &str = "crewlet.ready.write";
 const HELLO: &str = "crewlet.ready.hello";
 
 #[derive(Deserialize)]
-struct Jsz {
-    data: Option<View>,
+struct JszReply {
+    data: Option<MemberView>,
 }
 
 /// A member's own view (`JSZ`, with the field names from there).
 #[derive(Deserialize)]
-struct View {
+struct MemberView {
     /// `None` for a server without a cluster.
-    meta_cluster: Option<Meta>,
+    meta_cluster: Option<MetaGroupView>,
 }
 
 #[derive(Deserialize)]
-struct Meta {
+struct MetaGroupView {
     #[serde(default)]
     leader: String,
     #[serde(default)]
-    replicas: Vec<Peer>,
+    replicas: Vec<MetaPeer>,
 }
 
 #[derive(Deserialize)]
-struct Peer {
+struct MetaPeer {
     name: String,
     current: bool,
     #[serde(default)]
@@ -63,7 +63,7 @@ struct Peer {
 }
 
 /// The progress of the members.
-struct Readiness {
+struct ClusterReadiness {
     members: usize,
     of: usize,
     /// The meta leader, if any member knows it.
@@ -72,18 +72,19 @@ struct Readiness {
     agreed: bool,
 }
 
-impl Readiness {
-    fn of(members: &[Member], views: &[Option<View>]) -> Readiness {
+impl ClusterReadiness {
+    fn of(members: &[ClusterMember], views: &[Option<MemberView>]) -> ClusterReadiness {
         let of = members.len();
-        let answers: Vec<(&str, &View)> = members
+        let answers: Vec<(&str, &MemberView)> = members
             .iter()
             .zip(views)
             .filter_map(|(member, view)| view.as_ref().map(|view| (member.name(), view)))
             .collect();
         if of == 1 {
-            return Readiness { members: answers.len(), of, leader: None, agreed: true };
+            return ClusterReadiness { members: answers.len(), of, leader: None, agreed: true };
         }
-        let leader_of = |view: &View| view.meta_cluster.as_ref().map_or("", |meta| meta.leader.as_str()).to_owned();
+        let leader_of =
+            |view: &MemberView| view.meta_cluster.as_ref().map_or("", |meta| meta.leader.as_str()).to_owned();
         let leader = answers.iter().map(|(_, view)| leader_of(view)).find(|leader| !leader.is_empty());
         let agreed = leader.is_some() && answers.iter().all(|(_, view)| Some(leader_of(view)) == leader);
         // If the leader answers, it knows which members are up to date.
@@ -96,7 +97,7 @@ impl Readiness {
             None => true,
         };
         let members = answers.iter().filter(|(name, _)| in_step(name)).count();
-        Readiness { members, of, leader, agreed }
+        ClusterReadiness { members, of, leader, agreed }
     }
 
     fn complete(&self) -> bool {
@@ -104,7 +105,7 @@ impl Readiness {
     }
 }
 
-impl fmt::Display for Readiness {
+impl fmt::Display for ClusterReadiness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of {} members", self.members, self.of)?;
         match &self.leader {
@@ -117,22 +118,22 @@ impl fmt::Display for Readiness {
 }
 
 /// Sends the readiness requests.
-pub(super) struct Prober<'a> {
-    members: &'a [Member],
+pub struct ReadinessProber<'a> {
+    members: &'a [ClusterMember],
     env: &'a Env,
     clients: Vec<Option<Client>>,
     /// The number of exits before this wait. Later ones can end it.
     since: usize,
 }
 
-impl<'a> Prober<'a> {
+impl<'a> ReadinessProber<'a> {
     /// `since` is the number of exits before the members were launched.
-    pub(super) fn new(members: &'a [Member], env: &'a Env, since: usize) -> Prober<'a> {
-        Prober { members, env, clients: members.iter().map(|_| None).collect(), since }
+    pub fn new(members: &'a [ClusterMember], env: &'a Env, since: usize) -> ReadinessProber<'a> {
+        ReadinessProber { members, env, clients: members.iter().map(|_| None).collect(), since }
     }
 
     /// Waits until every member answers.
-    pub(super) async fn until_answering(&mut self, within: Duration) -> Result<(), BrokerError> {
+    pub async fn until_answering(&mut self, within: Duration) -> Result<(), BrokerError> {
         let members = self.members;
         let env = self.env;
         let since = self.since;
@@ -150,13 +151,13 @@ impl<'a> Prober<'a> {
     }
 
     /// Waits until writes through every member are acknowledged.
-    pub(super) async fn until_serving(&mut self, storage: Storage, within: Duration) -> Result<(), BrokerError> {
+    pub(super) async fn until_serving(&mut self, storage: StreamStorage, within: Duration) -> Result<(), BrokerError> {
         let members = self.members;
         let env = self.env;
         let since = self.since;
         bounded(members, env, since, within, async |told| {
             loop {
-                let standing = Readiness::of(members, &self.views().await);
+                let standing = ClusterReadiness::of(members, &self.views().await);
                 let mut text = standing.to_string();
                 if standing.complete() {
                     match Box::pin(probe(members, storage, env)).await {
@@ -175,7 +176,7 @@ impl<'a> Prober<'a> {
     }
 
     /// The view of every member. `None` for those that do not answer.
-    async fn views(&mut self) -> Vec<Option<View>> {
+    async fn views(&mut self) -> Vec<Option<MemberView>> {
         let env = self.env;
         let asked = self.members.iter().zip(&mut self.clients).map(async |(member, client)| {
             if !member.is_running() {
@@ -190,14 +191,14 @@ impl<'a> Prober<'a> {
 /// Runs `work` until it is done, the time is over, or a member exits unexpectedly. `work` keeps the progress text up to
 /// date.
 async fn bounded(
-    members: &[Member],
+    members: &[ClusterMember],
     env: &Env,
     since: usize,
     within: Duration,
     work: impl AsyncFnOnce(&mut String),
 ) -> Result<(), BrokerError> {
-    let crash = |exits: &Vec<Exit>| {
-        let ours = |exit: &&Exit| !exit.expected && members.iter().any(|member| member.name() == exit.member);
+    let crash = |exits: &Vec<ServerExit>| {
+        let ours = |exit: &&ServerExit| !exit.expected && members.iter().any(|member| member.name() == exit.member);
         exits[since..].iter().find(ours).cloned()
     };
     let mut standing = String::new();
@@ -217,7 +218,7 @@ async fn bounded(
 }
 
 /// The view of one member. Keeps the connection for the next check.
-async fn view(system: &Access, kept: &mut Option<Client>) -> Option<View> {
+async fn view(system: &Access, kept: &mut Option<Client>) -> Option<MemberView> {
     let client = match kept {
         Some(client) => client,
         None => kept.insert(system.connect_once().await.ok()?),
@@ -227,18 +228,18 @@ async fn view(system: &Access, kept: &mut Option<Client>) -> Option<View> {
         *kept = None;
         return None;
     };
-    serde_json::from_slice::<Jsz>(&answer.payload).ok()?.data
+    serde_json::from_slice::<JszReply>(&answer.payload).ok()?.data
 }
 
 /// Runs the whole check: greetings between all members, a stream with a replica on each, a write through each. Then deletes
 /// the stream. Returns the reason of a failure.
-async fn probe(members: &[Member], storage: Storage, env: &Env) -> Result<(), String> {
+async fn probe(members: &[ClusterMember], storage: StreamStorage, env: &Env) -> Result<(), String> {
     let listeners = connect_each(members, |member| &member.user, env).await?;
     mesh(members, &listeners, env).await?;
     let clients = connect_each(members, |member| &member.trial, env).await?;
     let storage = match storage {
-        Storage::File => "file",
-        Storage::Memory => "memory",
+        StreamStorage::File => "file",
+        StreamStorage::Memory => "memory",
     };
     let stream = serde_json::json!({
         "name": PROBE, "subjects": [PROBE_SUBJECT], "num_replicas": members.len(), "storage": storage,
@@ -253,8 +254,8 @@ async fn probe(members: &[Member], storage: Storage, env: &Env) -> Result<(), St
 
 /// Connects to every member.
 async fn connect_each(
-    members: &[Member],
-    access: impl Fn(&Member) -> &Access,
+    members: &[ClusterMember],
+    access: impl Fn(&ClusterMember) -> &Access,
     env: &Env,
 ) -> Result<Vec<Client>, String> {
     let connected = join_all(members.iter().map(async |member| {
@@ -265,7 +266,7 @@ async fn connect_each(
 }
 
 /// Waits until every member has received a greeting from every member, within the time of one request.
-async fn mesh(members: &[Member], clients: &[Client], env: &Env) -> Result<(), String> {
+async fn mesh(members: &[ClusterMember], clients: &[Client], env: &Env) -> Result<(), String> {
     let failed = |error: &dyn fmt::Display| format!("{HELLO}: {error}");
     let mut listeners = Vec::with_capacity(clients.len());
     for client in clients {

@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use coordproto::input::trimmed;
 
-use super::series::Series;
+use super::series::ServerSeries;
 use super::{BrokerError, provision, wheel};
 use crate::env::Env;
 
@@ -35,7 +35,7 @@ const VERSION_WITHIN: Duration = Duration::from_secs(10);
 
 /// Where to look for nats-server.
 #[derive(Clone, Debug)]
-pub struct Lookup {
+pub struct BinaryLookup {
     /// The given path. If it is set, only this one is used.
     pub explicit: Option<PathBuf>,
     /// The search path for `nats-server` and `python3`, in the form of `PATH`.
@@ -44,15 +44,15 @@ pub struct Lookup {
     pub cache: Option<PathBuf>,
 }
 
-impl Lookup {
+impl BinaryLookup {
     /// The settings from the environment: `CREWLET_NATS_SERVER`, `PATH`, and `XDG_CACHE_HOME` or the system's default.
-    pub fn system() -> Lookup {
+    pub fn system() -> BinaryLookup {
         // A path need not be UTF-8.
         let trimmed = |value: OsString| value.to_str().map_or_else(|| value.clone(), |text| trimmed(text).into());
         let set = |name: &str| std::env::var_os(name).map(trimmed).filter(|value| !value.is_empty());
         let home = |below: &str| set("HOME").map(|home| PathBuf::from(home).join(below));
         let default = if cfg!(target_os = "macos") { "Library/Caches" } else { ".cache" };
-        Lookup {
+        BinaryLookup {
             explicit: set("CREWLET_NATS_SERVER").map(PathBuf::from),
             path: set("PATH").unwrap_or_default(),
             cache: set("XDG_CACHE_HOME").map(PathBuf::from).filter(|dir| dir.is_absolute()).or_else(|| home(default)),
@@ -71,7 +71,7 @@ impl Lookup {
 
 /// Where a binary came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum BinarySource {
     /// The given path.
     Explicit,
     /// Inside this executable.
@@ -84,40 +84,40 @@ pub enum Source {
     Provisioned,
 }
 
-impl fmt::Display for Source {
+impl fmt::Display for BinarySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Source::Explicit => "explicit",
-            Source::Bundled => "bundled",
-            Source::Cache => "cache",
-            Source::Path => "path",
-            Source::Provisioned => "provisioned",
+            BinarySource::Explicit => "explicit",
+            BinarySource::Bundled => "bundled",
+            BinarySource::Cache => "cache",
+            BinarySource::Path => "path",
+            BinarySource::Provisioned => "provisioned",
         })
     }
 }
 
 /// A nats-server to run.
 #[derive(Clone, Debug)]
-pub struct Binary {
+pub struct ServerBinary {
     /// The executable.
     pub path: PathBuf,
     /// Its version, without the leading `v`.
     pub version: String,
     /// Where it came from.
-    pub source: Source,
+    pub source: BinarySource,
     /// A server of a later series that the search has skipped.
     pub(super) later_on_path: Option<PathBuf>,
 }
 
-impl Binary {
-    pub(super) fn series(&self) -> Series {
-        Series::of(&self.version).expect("the search has read this version")
+impl ServerBinary {
+    pub fn series(&self) -> ServerSeries {
+        ServerSeries::of(&self.version).expect("the search has read this version")
     }
 
     /// Checks that the executable is still of its series. A package manager can replace it while the node runs.
-    pub(super) async fn check_unchanged(&self, env: &Env) -> Result<(), BrokerError> {
+    pub async fn check_unchanged(&self, env: &Env) -> Result<(), BrokerError> {
         let version = usable(&self.path, env).await.map_err(|why| BrokerError::ServerReplaced { why })?;
-        if Series::of(&version) == Some(self.series()) {
+        if ServerSeries::of(&version) == Some(self.series()) {
             return Ok(());
         }
         let why = format!("{}: version {version} has replaced {}", self.path.display(), self.version);
@@ -127,26 +127,26 @@ impl Binary {
 
 /// A failed step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tried {
+pub struct FailedLookup {
     /// The source.
-    pub source: Source,
+    pub source: BinarySource,
     /// The reason.
     pub reason: String,
 }
 
 /// No usable nats-server was found.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub struct Unresolved {
+pub struct NoServerFound {
     /// The failed steps, in order.
-    pub tried: Vec<Tried>,
+    pub tried: Vec<FailedLookup>,
 }
 
-impl fmt::Display for Unresolved {
+impl fmt::Display for NoServerFound {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let least = VERSION_MIN;
         let pinned = wheel::VERSION;
-        let series = Series::verified();
-        if let [Tried { source: Source::Explicit, reason }] = self.tried.as_slice() {
+        let series = ServerSeries::verified();
+        if let [FailedLookup { source: BinarySource::Explicit, reason }] = self.tried.as_slice() {
             return write!(
                 f,
                 "no usable nats-server (version {least} or newer): one was given, so nothing else is tried, and it is none.\
@@ -155,7 +155,7 @@ impl fmt::Display for Unresolved {
             );
         }
         write!(f, "no usable nats-server (series {series}, from {least} on). Tried:")?;
-        for Tried { source, reason } in &self.tried {
+        for FailedLookup { source, reason } in &self.tried {
             write!(f, "\n  {source}: {reason}")?;
         }
         write!(
@@ -174,67 +174,71 @@ impl fmt::Display for Unresolved {
 ///
 /// # Errors
 /// If no source has a usable one. The error lists the steps and what to do.
-pub async fn resolve(lookup: &Lookup, env: &Env) -> Result<Binary, Unresolved> {
+pub async fn resolve(lookup: &BinaryLookup, env: &Env) -> Result<ServerBinary, NoServerFound> {
     let mut tried = Vec::new();
-    let mut miss = |source: Source, reason: String| {
+    let mut miss = |source: BinarySource, reason: String| {
         tracing::info!(how = %source, reason, "broker_binary_skipped");
-        tried.push(Tried { source, reason });
+        tried.push(FailedLookup { source, reason });
     };
 
     if let Some(given) = &lookup.explicit {
         // Make the path absolute: the server runs in another directory.
         let path = std::path::absolute(given).unwrap_or_else(|_| given.clone());
         return match usable(&path, env).await {
-            Ok(version) => Ok(found(path, version, Source::Explicit)),
+            Ok(version) => Ok(found(path, version, BinarySource::Explicit)),
             Err(reason) => {
-                miss(Source::Explicit, reason);
-                Err(Unresolved { tried })
+                miss(BinarySource::Explicit, reason);
+                Err(NoServerFound { tried })
             }
         };
     }
     #[cfg(feature = "bundled")]
     match provision::bundled(lookup).await {
-        Ok(path) => return Ok(found(path, wheel::VERSION.to_owned(), Source::Bundled)),
-        Err(reason) => miss(Source::Bundled, reason),
+        Ok(path) => return Ok(found(path, wheel::VERSION.to_owned(), BinarySource::Bundled)),
+        Err(reason) => miss(BinarySource::Bundled, reason),
     }
     let on_path = lookup.on_path("nats-server");
     if on_path.is_empty() {
-        miss(Source::Path, "no nats-server on PATH".to_owned());
+        miss(BinarySource::Path, "no nats-server on PATH".to_owned());
     }
-    let verified = Series::verified();
+    let verified = ServerSeries::verified();
     let mut later_on_path = None;
     for path in on_path {
         match usable(&path, env).await {
-            Ok(version) if Series::of(&version) == Some(verified) => {
-                return Ok(Binary { later_on_path, ..found(path, version, Source::Path) });
+            Ok(version) if ServerSeries::of(&version) == Some(verified) => {
+                return Ok(ServerBinary { later_on_path, ..found(path, version, BinarySource::Path) });
             }
             Ok(version) => {
                 let shown = path.display();
                 miss(
-                    Source::Path,
+                    BinarySource::Path,
                     format!("{shown}: version {version} is later than {verified}, whose files are verified"),
                 );
                 later_on_path.get_or_insert(path);
             }
-            Err(reason) => miss(Source::Path, reason),
+            Err(reason) => miss(BinarySource::Path, reason),
         }
     }
     match provision::cached(lookup).await {
-        Ok(path) => return Ok(Binary { later_on_path, ..found(path, wheel::VERSION.to_owned(), Source::Cache) }),
-        Err(reason) => miss(Source::Cache, reason),
+        Ok(path) => {
+            return Ok(ServerBinary { later_on_path, ..found(path, wheel::VERSION.to_owned(), BinarySource::Cache) });
+        }
+        Err(reason) => miss(BinarySource::Cache, reason),
     }
     match provision::provision(lookup, env).await {
-        Ok(path) => Ok(Binary { later_on_path, ..found(path, wheel::VERSION.to_owned(), Source::Provisioned) }),
+        Ok(path) => {
+            Ok(ServerBinary { later_on_path, ..found(path, wheel::VERSION.to_owned(), BinarySource::Provisioned) })
+        }
         Err(reason) => {
-            miss(Source::Provisioned, reason);
-            Err(Unresolved { tried })
+            miss(BinarySource::Provisioned, reason);
+            Err(NoServerFound { tried })
         }
     }
 }
 
-fn found(path: PathBuf, version: String, source: Source) -> Binary {
+fn found(path: PathBuf, version: String, source: BinarySource) -> ServerBinary {
     tracing::info!(how = %source, path = %path.display(), version, "broker_binary");
-    Binary { path, version, source, later_on_path: None }
+    ServerBinary { path, version, source, later_on_path: None }
 }
 
 /// The version of the nats-server at `path`, if it is new enough; otherwise the reason.
@@ -269,7 +273,7 @@ fn at_least(version: &str, least: &str) -> Option<bool> {
 
 /// Runs a command and returns its output. On failure, returns its last error line and the last warning before it. Without a
 /// network, pip's error is "no matching distribution", and only its warnings have the cause.
-pub(super) async fn run(command: Command, within: Duration, env: &Env) -> Result<String, String> {
+pub async fn run(command: Command, within: Duration, env: &Env) -> Result<String, String> {
     let mut command = tokio::process::Command::from(command);
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = match env.within(env.now() + within, command.output()).await {

@@ -37,7 +37,7 @@ impl Routes {
     ///
     /// Only the later of two members dials. If both dial, both connections close as duplicates and retry after a second.
     /// That can delay the first meta leader by 4 to 9 s.
-    pub(super) fn dialled(&self, own: usize, listening: &[SocketAddr]) -> Vec<String> {
+    pub fn dialled(&self, own: usize, listening: &[SocketAddr]) -> Vec<String> {
         let dialled = listening[..own].iter().enumerate().map(|(to, &address)| match self {
             Routes::Through(dial) => dial(Route { from: own, to, address }).to_string(),
             Routes::Direct => address.to_string(),

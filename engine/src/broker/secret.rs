@@ -19,14 +19,14 @@ impl Secret {
     ///
     /// # Errors
     /// If the system's random source cannot be read.
-    pub(super) fn random() -> io::Result<Secret> {
+    pub fn random() -> io::Result<Secret> {
         let mut bytes = [0; 16];
         File::open("/dev/urandom")?.read_exact(&mut bytes)?;
         Ok(Secret(bytes.iter().map(|byte| format!("{byte:02x}")).collect()))
     }
 
     /// Another secret for one purpose, which does not reveal this one. Its characters need no escape in a file or URL.
-    pub(super) fn derive(&self, purpose: &str) -> Secret {
+    pub fn derive(&self, purpose: &str) -> Secret {
         let digest = Sha256::digest(format!("crewlet {purpose} {}", self.0));
         Secret(digest.iter().map(|byte| format!("{byte:02x}")).collect())
     }

@@ -8,7 +8,7 @@ use std::{fmt, io};
 
 use super::directory::failed;
 use super::kept::{keep, read_filled};
-use super::resolve::Binary;
+use super::resolve::ServerBinary;
 use super::{BrokerError, wheel};
 
 /// The file in a server's directory with the series that ran there last.
@@ -16,27 +16,27 @@ const NOTE: &str = "series";
 
 /// The servers of one series have the same file formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Series {
+pub struct ServerSeries {
     major: u64,
     minor: u64,
 }
 
-impl Series {
+impl ServerSeries {
     /// The series of a version such as `2.15.1`, or of its own text.
-    pub(super) fn of(version: &str) -> Option<Series> {
+    pub fn of(version: &str) -> Option<ServerSeries> {
         let mut numbers = version.split('.');
         let major = numbers.next()?.parse().ok()?;
         let minor = numbers.next()?.parse().ok()?;
-        Some(Series { major, minor })
+        Some(ServerSeries { major, minor })
     }
 
     /// The series whose files `blocks` reads. The tests cover only this one.
-    pub(super) fn verified() -> Series {
-        Series::of(wheel::VERSION).expect("the pinned version has a series")
+    pub fn verified() -> ServerSeries {
+        ServerSeries::of(wheel::VERSION).expect("the pinned version has a series")
     }
 }
 
-impl fmt::Display for Series {
+impl fmt::Display for ServerSeries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.major, self.minor)
     }
@@ -44,7 +44,7 @@ impl fmt::Display for Series {
 
 /// Checks that no later series has written the store in `home`, and notes the series of `binary`. Call it before anything
 /// reads or repairs that store.
-pub(super) fn claim(home: &Path, binary: &Binary) -> Result<(), BrokerError> {
+pub fn claim(home: &Path, binary: &ServerBinary) -> Result<(), BrokerError> {
     let own = binary.series();
     let data = home.join("data");
     if data.try_exists().map_err(failed("find", &data))? {
@@ -64,17 +64,17 @@ pub(super) fn claim(home: &Path, binary: &Binary) -> Result<(), BrokerError> {
 }
 
 /// Gives a copy of a store the note of its source.
-pub(super) fn copy_note(from: &Path, to: &Path) -> Result<(), BrokerError> {
+pub fn copy_note(from: &Path, to: &Path) -> Result<(), BrokerError> {
     match noted(from)? {
         Some(series) => keep(to, &to.join(NOTE), &series.to_string()),
         None => Ok(()),
     }
 }
 
-fn noted(home: &Path) -> Result<Option<Series>, BrokerError> {
+fn noted(home: &Path) -> Result<Option<ServerSeries>, BrokerError> {
     let path = home.join(NOTE);
-    let verified = Series::verified().to_string();
+    let verified = ServerSeries::verified().to_string();
     let Some(text) = read_filled(&path, &verified)? else { return Ok(None) };
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("a series such as {verified} is expected"));
-    Series::of(&text).map(Some).ok_or_else(invalid).map_err(failed("read", &path))
+    ServerSeries::of(&text).map(Some).ok_or_else(invalid).map_err(failed("read", &path))
 }

@@ -20,7 +20,7 @@ pub fn crypto_provider() -> CryptoProvider {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Trust {
+pub enum CertificateTrust {
     /// One of these CAs has signed it for the dialled host.
     Members(Vec<CertificateDer<'static>>),
     /// The server is this node's child on loopback, which is trusted as it is without TLS. The node must reach it with an
@@ -28,15 +28,15 @@ pub(super) enum Trust {
     OwnServer,
 }
 
-impl Trust {
+impl CertificateTrust {
     pub(super) fn apply(&self, options: ConnectOptions) -> ConnectOptions {
         let builder = ClientConfig::builder_with_provider(crypto_provider().into());
         let builder = builder.with_safe_default_protocol_versions().expect("ring supports the default versions");
         let (options, builder) = match self {
-            Trust::Members(cas) => {
+            CertificateTrust::Members(cas) => {
                 (options.verify_discovered_servers_by_ip(), builder.with_root_certificates(super::join::roots(cas)))
             }
-            Trust::OwnServer => (
+            CertificateTrust::OwnServer => (
                 options.ignore_discovered_servers(),
                 builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate)),
             ),
@@ -46,7 +46,7 @@ impl Trust {
 }
 
 /// The client library reads the system's CA certificates for each such connection, and fails on any error there.
-pub(super) fn check_system_cas() -> std::io::Result<()> {
+pub fn check_system_cas() -> std::io::Result<()> {
     let advice = |error| format!("{error}. Make the file readable, or name a readable one in SSL_CERT_FILE");
     rustls_native_certs::load_native_certs()
         .errors

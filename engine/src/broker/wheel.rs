@@ -29,7 +29,7 @@ pub(crate) struct Wheel {
     /// The platform tag for pip. The binary is static, so the machine's own tag does not matter.
     platform: &'static str,
     /// The wheel's file name.
-    pub(crate) file: &'static str,
+    pub file: &'static str,
     /// The wheel's SHA-256, in hex.
     pub(crate) sha256: &'static str,
     /// The SHA-256 of the binary inside, in hex.

@@ -8,7 +8,7 @@
 //! blocks it. A [`Workload`] says what a held seat does.
 //!
 //! Uses [`coordproto::placement`]. Protocol: `docs/internals/shards.md`. Tests: `engine/tests/engine/shards.rs`,
-//! `engine/node/src/seats/tests.rs`.
+//! `engine/node/src/tests/seats.rs`.
 
 mod catalog;
 mod claims;
@@ -30,25 +30,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::placement::Node;
+use coordproto::placement::PlacementNode;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-pub use self::catalog::Catalog;
 use self::catalog::OwnCatalog;
-use self::claims::{Answers, Claims};
-use self::election::{Election, OtherNodes};
-use self::hints::Hints;
+pub use self::catalog::SeatCatalog;
+use self::claims::{SeatClaimAnswers, SeatClaims};
+use self::election::{OtherNodes, PlacerElection};
+use self::hints::HintSchedule;
 use self::listings::ListedSeats;
-use self::messages::{Message, Messages, PLACER_SUBJECT, subject_of};
+use self::messages::{BalancerInbox, BalancerMessage, PLACER_SUBJECT, subject_of};
 pub use self::messages::{SUBJECT, announce_end};
 use self::placer::Placer;
-pub use self::releases::Releases;
-use self::reports::Reports;
-use self::sweep::{Life, SETTLE_TIME};
+pub use self::releases::SeatReleases;
+use self::reports::PendingReports;
+use self::sweep::{PresenceTenure, SETTLE_TIME};
 use super::keeper::Lease;
 use super::{Coordination, Error};
-use crate::broadcast::Message as Received;
+use crate::broadcast::BroadcastMessage;
 use crate::env::{Env, Instant};
 use crate::store::Store;
 
@@ -70,15 +70,15 @@ pub trait Workload<S: Store> {
         &mut self,
         seat: &str,
         lease: Lease<S>,
-        releases: Arc<Releases<S>>,
+        releases: Arc<SeatReleases<S>>,
         is_leaving: bool,
-    ) -> (Self::Held, BoxFuture<'static, Ended>);
+    ) -> (Self::Held, BoxFuture<'static, WorkEnd>);
 
     /// Asks the work to stop. The balancer may repeat it.
-    fn recall(&self, held: &Self::Held, why: Recall);
+    fn recall(&self, held: &Self::Held, why: RecallReason);
 
     /// How readily a seat is given up.
-    fn readiness(&self, held: &Self::Held) -> Readiness;
+    fn readiness(&self, held: &Self::Held) -> RecallReadiness;
 
     /// Called after each sweep on the placer, with the size of the fleet.
     fn swept_as_placer(&mut self, _nodes: usize) {}
@@ -86,8 +86,7 @@ pub trait Workload<S: Store> {
 
 /// Why a seat is given up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Recall {
+pub enum RecallReason {
     /// It is above the node's share.
     Surplus,
     /// The catalog lacks it, or the node may not hold it any more.
@@ -98,25 +97,23 @@ pub enum Recall {
 
 /// Of two seats, the greater one is given up first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub struct Readiness {
+pub struct RecallReadiness {
     /// Whether its work is already stopping.
     pub is_ending: bool,
     /// Whether no work would have to finish first.
     pub is_idle: bool,
 }
 
-impl Readiness {
+impl RecallReadiness {
     /// A readiness from its parts.
-    pub fn new(is_ending: bool, is_idle: bool) -> Readiness {
-        Readiness { is_ending, is_idle }
+    pub fn new(is_ending: bool, is_idle: bool) -> RecallReadiness {
+        RecallReadiness { is_ending, is_idle }
     }
 }
 
 /// How the work of a seat ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Ended {
+pub enum WorkEnd {
     /// This node gave the seat up.
     Released,
     /// The lease ended because the store did not answer.
@@ -127,18 +124,17 @@ pub enum Ended {
     ByItself,
 }
 
-impl Ended {
+impl WorkEnd {
     /// The end of a seat whose lease is [lost](Lease::lost) just now.
-    pub fn by_loss<S: Store>(lease: &Lease<S>, env: &Env) -> Ended {
-        if env.now() >= lease.handle().good_until() { Ended::Expired } else { Ended::Lost }
+    pub fn by_loss<S: Store>(lease: &Lease<S>, env: &Env) -> WorkEnd {
+        if env.now() >= lease.handle().good_until() { WorkEnd::Expired } else { WorkEnd::Lost }
     }
 }
 
 /// The settings of a balancer.
-#[non_exhaustive]
-pub struct Options {
+pub struct BalancerOptions {
     /// This node's roles and labels.
-    pub about: Node,
+    pub about: PlacementNode,
     /// How many seats above its share a node recalls in one sweep.
     pub recalls_per_sweep: usize,
     /// Chooses the nodes that get the remainder of the shares. Groups differ in it, so that small ones spread.
@@ -148,22 +144,21 @@ pub struct Options {
     pub(super) may_start_alone: bool,
 }
 
-impl Options {
+impl BalancerOptions {
     /// Settings from their parts.
-    pub fn new(about: Node, recalls_per_sweep: usize) -> Options {
-        Options { about, recalls_per_sweep, rotation: 0, may_start_alone: false }
+    pub fn new(about: PlacementNode, recalls_per_sweep: usize) -> BalancerOptions {
+        BalancerOptions { about, recalls_per_sweep, rotation: 0, may_start_alone: false }
     }
 }
 
 /// What [`Balancer::step`] has done.
-#[non_exhaustive]
-pub enum Step {
+pub enum BalancerEvent {
     /// It has reacted to a reply or a message.
     Reacted,
     /// A [`TICK`] has passed.
     Ticked,
     /// A message to [`SUBJECT`] has arrived that is not the balancer's own.
-    Foreign(Received),
+    Foreign(BroadcastMessage),
 }
 
 /// The part of one process in sharing the seats. The process keeps its presence in the class `node`, and calls
@@ -173,7 +168,7 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     pub workload: W,
     env: Env,
     fleet: Coordination<S>,
-    options: Options,
+    options: BalancerOptions,
     /// Whether this node takes no new seats.
     is_withdrawn: bool,
     /// Whether its workload could begin further seats now.
@@ -182,17 +177,17 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     is_leaving: bool,
     /// The seats that this node holds, by name.
     seats: BTreeMap<String, HeldSeat<W::Held>>,
-    claims: Claims,
-    answers: Answers<S>,
-    releases: Arc<Releases<S>>,
-    reports: Reports,
-    election: Election,
+    claims: SeatClaims,
+    answers: SeatClaimAnswers<S>,
+    releases: Arc<SeatReleases<S>>,
+    reports: PendingReports,
+    election: PlacerElection,
     /// `None` while another node places the seats.
     placer: Option<Placer>,
-    hints: Hints,
+    hints: HintSchedule,
     catalog: Option<OwnCatalog>,
     /// `None` while this node has no presence.
-    life: Option<Life>,
+    life: Option<PresenceTenure>,
     /// From when this node asks for seats.
     asks_from: Instant,
     /// The nodes that have a presence record, and when the store last returned them.
@@ -202,8 +197,8 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     resting: BTreeMap<String, Instant>,
     /// Everything that runs in the background.
     background: FuturesUnordered<BoxFuture<'static, BackgroundResult>>,
-    to_all_nodes: Messages,
-    to_this_node: Messages,
+    to_all_nodes: BalancerInbox,
+    to_this_node: BalancerInbox,
     tick_at: Instant,
     /// When the next sweep begins. An event may move it before the next regular one.
     sweep_at: Instant,
@@ -220,7 +215,7 @@ pub struct Balancer<S: Store, W: Workload<S>> {
 struct HeldSeat<H> {
     /// The number of its claim. A later claim has a higher one.
     number: u64,
-    lease: crate::lease::Lease,
+    lease: crate::lease::Tenure,
     state: H,
 }
 
@@ -236,12 +231,12 @@ enum BackgroundResult {
     BurstEnded,
     Ended {
         seat: String,
-        ended: Ended,
+        ended: WorkEnd,
     },
     /// A message was sent.
     Sent,
     /// A message of this balancer to itself.
-    ToSelf(Message),
+    ToSelf(BalancerMessage),
     HintsStored(Result<(), Error>),
 }
 
@@ -249,8 +244,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// A balancer that holds no seat. It takes none until [`Balancer::set_withdrawn`] allows it.
     pub fn new(
         fleet: Coordination<S>,
-        options: Options,
-        catalog: Option<Arc<dyn Catalog>>,
+        options: BalancerOptions,
+        catalog: Option<Arc<dyn SeatCatalog>>,
         workload: W,
     ) -> Balancer<S, W> {
         let env = fleet.env().clone();
@@ -262,13 +257,13 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             is_ready: true,
             is_leaving: false,
             seats: BTreeMap::new(),
-            claims: Claims::default(),
-            answers: Answers::new(),
-            releases: Arc::new(Releases::new(fleet.clone())),
-            reports: Reports::default(),
-            election: Election::default(),
+            claims: SeatClaims::default(),
+            answers: SeatClaimAnswers::new(),
+            releases: Arc::new(SeatReleases::new(fleet.clone())),
+            reports: PendingReports::default(),
+            election: PlacerElection::default(),
             placer: None,
-            hints: Hints::default(),
+            hints: HintSchedule::default(),
             catalog: catalog.map(OwnCatalog::new),
             life: None,
             asks_from: now,
@@ -276,8 +271,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             names_read_at: None,
             resting: BTreeMap::new(),
             background: FuturesUnordered::new(),
-            to_all_nodes: Messages::new(fleet.broadcast().clone(), SUBJECT.to_owned()),
-            to_this_node: Messages::new(fleet.broadcast().clone(), subject_of(fleet.node())),
+            to_all_nodes: BalancerInbox::new(fleet.broadcast().clone(), SUBJECT.to_owned()),
+            to_this_node: BalancerInbox::new(fleet.broadcast().clone(), subject_of(fleet.node())),
             tick_at: now + TICK / 2,
             sweep_at: now,
             regular_sweep_at: now,
@@ -293,7 +288,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     /// Waits for the next reply, message or timer, and reacts to it. Dropping the future loses nothing.
-    pub async fn step(&mut self) -> Step {
+    pub async fn step(&mut self) -> BalancerEvent {
         self.follow_presence();
         if self.asks_for_seats() != self.reports.has_asked {
             self.report_at(self.env.now());
@@ -304,11 +299,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         tokio::select! {
             Some(event) = self.background.next() => {
                 self.react(event);
-                Step::Reacted
+                BalancerEvent::Reacted
             }
             Some((seat, answer)) = self.answers.receiver.recv() => {
                 self.claimed(seat, answer);
-                Step::Reacted
+                BalancerEvent::Reacted
             }
             () = self.env.sleep_until(wake_at) => self.wake(),
             received = self.to_all_nodes.next() => self.receive(received),
@@ -329,7 +324,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         timers.into_iter().flatten().fold(self.tick_at.min(self.regular_sweep_at), Instant::min)
     }
 
-    fn wake(&mut self) -> Step {
+    fn wake(&mut self) -> BalancerEvent {
         let now = self.env.now();
         let is_due = |timer: Option<Instant>| timer.is_some_and(|at| at <= now);
         // After a freeze, the presence may have ended.
@@ -360,27 +355,27 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if is_due(self.reports.at) {
             self.report();
         }
-        if is_tick { Step::Ticked } else { Step::Reacted }
+        if is_tick { BalancerEvent::Ticked } else { BalancerEvent::Reacted }
     }
 
-    fn receive(&mut self, received: Received) -> Step {
+    fn receive(&mut self, received: BroadcastMessage) -> BalancerEvent {
         match serde_json::from_slice(&received.payload) {
             Ok(message) => {
                 self.hear(message);
-                Step::Reacted
+                BalancerEvent::Reacted
             }
-            Err(_) => Step::Foreign(received),
+            Err(_) => BalancerEvent::Foreign(received),
         }
     }
 
-    fn hear(&mut self, message: Message) {
+    fn hear(&mut self, message: BalancerMessage) {
         match message {
-            Message::Placer(placer) => self.hear_announcement(placer),
-            Message::Resigned { node } => self.hear_resignation(&node),
-            Message::Report(report) => self.take_report(*report),
-            Message::Catalog(part) => self.take_catalog_part(part),
-            Message::Receipt(receipt) => self.take_receipt(receipt),
-            Message::Order(order) => self.take_order(order),
+            BalancerMessage::Placer(placer) => self.hear_announcement(placer),
+            BalancerMessage::Resigned { node } => self.hear_resignation(&node),
+            BalancerMessage::Report(report) => self.take_report(*report),
+            BalancerMessage::Catalog(part) => self.take_catalog_part(part),
+            BalancerMessage::Receipt(receipt) => self.take_receipt(receipt),
+            BalancerMessage::Order(order) => self.take_order(order),
         }
     }
 
@@ -397,7 +392,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     /// Shares these seats from now on.
-    pub fn set_catalog(&mut self, catalog: Option<Arc<dyn Catalog>>) {
+    pub fn set_catalog(&mut self, catalog: Option<Arc<dyn SeatCatalog>>) {
         self.catalog = catalog.map(OwnCatalog::new);
         self.recall_excluded();
         self.report_at(self.env.now());
@@ -423,7 +418,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.is_leaving = true;
         self.set_withdrawn(true);
         for held in self.held() {
-            self.workload.recall(held, Recall::Leaving);
+            self.workload.recall(held, RecallReason::Leaving);
         }
     }
 
@@ -471,7 +466,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.seats.keys().chain(self.claims.under_way.keys()).map(String::as_str).collect()
     }
 
-    fn send(&mut self, subject: String, message: Message) {
+    fn send(&mut self, subject: String, message: BalancerMessage) {
         let env = self.env.clone();
         let broadcast = self.fleet.broadcast().clone();
         self.messages_in_flight += 1;
@@ -481,7 +476,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }));
     }
 
-    fn send_to_placer(&mut self, message: Message) {
+    fn send_to_placer(&mut self, message: BalancerMessage) {
         if self.placer.is_some() {
             self.hear(message);
         } else {
@@ -490,7 +485,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     /// Sends a message to one node. One to this node needs no broker, and is never lost.
-    fn send_to(&mut self, node: &str, message: Message) {
+    fn send_to(&mut self, node: &str, message: BalancerMessage) {
         if node == self.fleet.node() {
             self.background.push(Box::pin(std::future::ready(BackgroundResult::ToSelf(message))));
         } else {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::bursts::Bursts;
 use crate::env::Instant;
-use crate::lease::Lease;
+use crate::lease::Tenure;
 
 /// How often a lease is renewed within its TTL.
 const BEATS: u32 = 3;
@@ -30,9 +30,9 @@ pub fn seats_per_burst(seats: usize) -> usize {
 
 /// How many unbound seats each group has. A group is renewed in one burst.
 #[derive(Default)]
-pub(super) struct Groups([usize; GROUPS_MAX]);
+pub(super) struct RenewalGroups([usize; GROUPS_MAX]);
 
-impl Groups {
+impl RenewalGroups {
     /// Adds a seat to the first group with room, or else to the smallest.
     pub(super) fn join(&mut self) -> u8 {
         let (group, seats) =
@@ -52,21 +52,21 @@ impl Groups {
 }
 
 /// The beats of one process.
-pub(super) struct Beats {
+pub(super) struct RenewalSchedule {
     /// The first beat of every lease.
     pub(super) first: Instant,
     pub(super) bursts: Bursts,
-    /// Whether unbound seats form [`Groups`].
+    /// Whether unbound seats form [`RenewalGroups`].
     pub(super) has_groups: bool,
 }
 
-impl Beats {
+impl RenewalSchedule {
     /// The renewal of the lease with this number and group that follows a write at `sent`.
     pub(super) fn next(
         &self,
         id: u64,
         group: Option<u8>,
-        lease: &Lease,
+        lease: &Tenure,
         ttl: Duration,
         sent: Instant,
         now: Instant,

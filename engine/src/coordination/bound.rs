@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::{Acquire, Coordination, Error, Request};
 use crate::env::Instant;
-use crate::lease::Lease;
+use crate::lease::Tenure;
 use crate::store::Store;
 
-/// # For a Crewlet node: bound seats
+/// # Seats that end with one presence
 impl<S: Store> Coordination<S> {
     /// Lets the whole fleet bind its seats: see [`Leases::bind_seats`](crate::lease::Leases::bind_seats). 15 minutes are advised.
     ///
@@ -20,16 +20,19 @@ impl<S: Store> Coordination<S> {
     }
 
     /// The TTL of the fleet's bound seats. `None` while it binds none.
+    #[doc(hidden)]
     pub fn seat_ttl(&self) -> Option<Duration> {
         self.0.leases.seat_ttl()
     }
 
     /// The lease of the last [announcement](Coordination::announce). It may have ended.
-    pub fn presence(&self) -> Option<Lease> {
+    #[doc(hidden)]
+    pub fn presence(&self) -> Option<Tenure> {
         self.0.announced.lock().clone()
     }
 
     /// When the first of the last [names](Coordination::names) of the class `node` may end. `None` while no seats are bound.
+    #[doc(hidden)]
     pub fn first_presence_ends(&self) -> Option<Instant> {
         self.0.leases.first_presence_ends()
     }
@@ -41,7 +44,7 @@ impl<S: Store> Coordination<S> {
     ///
     /// ```no_run
     /// # use engine::{Acquire, Request};
-    /// # async fn hold(fleet: engine::Coordination) -> Result<(), engine::Error> {
+    /// # async fn hold(fleet: crate::Coordination) -> Result<(), crate::Error> {
     /// fleet.bind_seats(std::time::Duration::from_secs(900)).await?;
     /// if let Acquire::Held(presence) = fleet.announce("ready".into()).await?
     ///     && let Acquire::Held(seat) = fleet.acquire_under(presence.handle(), Request::new("seat:ada")).await?
@@ -54,7 +57,7 @@ impl<S: Store> Coordination<S> {
     ///
     /// # Errors
     /// As [`Coordination::acquire`], a name that is no seat, or a lease that is no presence of this process.
-    pub async fn acquire_under(&self, presence: &Lease, request: Request) -> Result<Acquire<S>, Error> {
+    pub async fn acquire_under(&self, presence: &Tenure, request: Request) -> Result<Acquire<S>, Error> {
         self.claim(Some(presence), request).await
     }
 }

@@ -11,9 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error as StoreError, Landing, Unknown};
 use coordproto::key::{Key, KeyPrefix};
-use coordproto::record::charge::{ChargeRecord, Progress, Receipt};
-use coordproto::reserve::{Hold, check_tokens};
-use coordproto::slot::{BUDGETS, days};
+use coordproto::record::charge::{ChargeProgress, ChargeReceipt, ChargeRecord};
+use coordproto::reserve::{TokenHold, check_tokens};
+use coordproto::slot::days;
 use coordproto::tally::{Ceilings, Usage};
 use coordproto::window::{ByPeriod, Period, Windows, Zone};
 use futures_util::future::BoxFuture;
@@ -23,14 +23,14 @@ use parking_lot::Mutex;
 pub use self::reserved::Reserved;
 use self::reserved::Settlement;
 use super::once::IdError;
-use super::reservations::Reservations;
+use super::reservations::ReservationsById;
 use super::{Coordination, Error};
 use crate::slots::buckets::Buckets;
 use crate::slots::budgets::{Budgets, Caps, ChargeError, NoRoom, ProgramBudget, Refused, Terms, outliving};
 use crate::slots::ledger::ChargeIds;
-use crate::store::modify::{Begin, Step, modify};
-use crate::store::nats::Nats;
-use crate::store::{Store, Write};
+use crate::store::modify::{FirstRequest, ModifyStep, modify};
+use crate::store::nats::NatsStore;
+use crate::store::{Store, WriteContent};
 
 /// The key of the zone's name. No scope has it.
 const ZONE_KEY: &str = "zone";
@@ -42,7 +42,7 @@ const ZONE_REFRESH_INTERVAL: Duration = days(1);
 ///
 /// A ceiling is at least 1. A period without one is counted too. The ceilings are not stored, so give each process the same ones.
 #[must_use = "await it to open the budget"]
-pub struct OpenBudget<S: Store = Buckets<Nats>> {
+pub struct OpenBudget<S: Store = Buckets<NatsStore>> {
     coordination: Coordination<S>,
     name: String,
     zone: String,
@@ -111,15 +111,16 @@ impl<S: Store> OpenBudget<S> {
 
     async fn open(self) -> Result<Budget<S>, Error> {
         let zone = Zone::parse("zone", &self.zone)?;
-        Hold::new(0, self.reservation_ttl, self.coordination.env().wall())
+        TokenHold::new(0, self.reservation_ttl, self.coordination.env().wall())
             .map_err(|error| BadArgument { what: "reservation_ttl", ..error })?;
         let caps = Caps { org: ceilings(&self.total)?, seat: ceilings(&self.of_each_account)? };
         let prefix = KeyPrefix::budget(&self.name)?;
-        let bucket = self.coordination.bucket_of_budgets().await?;
+        let slot = self.coordination.0.records.budgets_bucket.clone();
+        let bucket = slot.open().await?.clone();
         let shared = SharedBudget {
             zone_key: prefix.key(&Key::parse(ZONE_KEY)?),
-            ids: ChargeIds::below(bucket.clone(), prefix.clone()),
-            budgets: Budgets::over(bucket.clone(), Some(ProgramBudget { name: self.name.clone(), prefix })),
+            ids: ChargeIds::below(slot.clone(), prefix.clone()),
+            budgets: Budgets::of_program(slot, ProgramBudget { name: self.name.clone(), prefix }),
             coordination: self.coordination,
             name: self.name,
             bucket,
@@ -130,17 +131,6 @@ impl<S: Store> OpenBudget<S> {
         };
         shared.windows().await?;
         Ok(Budget { shared: Arc::new(shared), account: None })
-    }
-}
-
-impl<S: Store> Coordination<S> {
-    /// Opens the bucket at its first use, so that a program without a budget creates none.
-    async fn bucket_of_budgets(&self) -> Result<S::Bucket, Error> {
-        if let Some(bucket) = self.0.budgets.get() {
-            return Ok(bucket.clone());
-        }
-        let opened = self.0.settings.open(&self.0.store, &BUDGETS).await?;
-        Ok(self.0.budgets.get_or_init(|| opened).clone())
     }
 }
 
@@ -158,7 +148,7 @@ impl<S: Store> IntoFuture for OpenBudget<S> {
 }
 
 /// An exact spending limit that processes share. A token is any unit that you count. Clones are cheap.
-pub struct Budget<S: Store = Buckets<Nats>> {
+pub struct Budget<S: Store = Buckets<NatsStore>> {
     shared: Arc<SharedBudget<S>>,
     account: Option<Arc<str>>,
 }
@@ -206,8 +196,12 @@ impl<S: Store> SharedBudget<S> {
         Ok(self.current_windows()?)
     }
 
-    fn reservations(&self) -> Reservations<S> {
-        Reservations { coordination: self.coordination.clone(), budgets: self.budgets.clone(), ids: self.ids.clone() }
+    fn reservations(&self) -> ReservationsById<S> {
+        ReservationsById {
+            coordination: self.coordination.clone(),
+            budgets: self.budgets.clone(),
+            ids: self.ids.clone(),
+        }
     }
 
     fn in_doubt(&self, op: &'static str, cause: Cause) -> Unknown {
@@ -217,10 +211,10 @@ impl<S: Store> SharedBudget<S> {
     async fn store_zone(&self) -> Result<(), Error> {
         let own = Bytes::copy_from_slice(self.zone.name().as_bytes());
         let decide = |stored: Option<&Bytes>| match stored {
-            Some(other) if *other != own => Ok(Step::Keep(Some(other.clone()))),
-            _ => Ok(Step::Put(Write::Value(own.clone()), None)),
+            Some(other) if *other != own => Ok(ModifyStep::Keep(Some(other.clone()))),
+            _ => Ok(ModifyStep::Put(WriteContent::Value(own.clone()), None)),
         };
-        match modify(&self.bucket, &self.zone_key, Begin::Reading, ("store zone", &self.name), decide).await? {
+        match modify(&self.bucket, &self.zone_key, FirstRequest::Reading, ("store zone", &self.name), decide).await? {
             None => Ok(()),
             Some(other) => {
                 let rule = format!("the budget {} counts its days in {}", self.name, String::from_utf8_lossy(&other));
@@ -272,7 +266,7 @@ impl<S: Store> Budget<S> {
         Ok(result.map_err(|(scope, refusal)| Refused { scope, refusal }))
     }
 
-    async fn count(self, id: Option<String>, tokens: u64) -> Result<Receipt, Error> {
+    async fn count(self, id: Option<String>, tokens: u64) -> Result<ChargeReceipt, Error> {
         let shared = self.shared.clone();
         let account = self.account.as_deref().map(str::to_owned);
         let (now, windows) = shared.windows().await?;
@@ -289,10 +283,10 @@ impl<S: Store> Budget<S> {
         let Some(id) = id else { return Ok(charge.await?) };
         let SharedBudget { coordination, ids, .. } = &*shared;
         let record = ChargeRecord::begun(format!("{:016x}", coordination.env().random()), account, tokens);
-        let count = async move { Ok(Progress::Counted(charge.await?)) };
+        let count = async move { Ok(ChargeProgress::Counted(charge.await?)) };
         let is_in_doubt = |error: &IdError| matches!(error, IdError::InDoubt(_));
         match coordination.count_once_among(ids.clone(), (id.clone(), record), count, is_in_doubt).await {
-            Ok(Progress::Counted(receipt)) => Ok(receipt),
+            Ok(ChargeProgress::Counted(receipt)) => Ok(receipt),
             Ok(_) => Err(error_of_id(&id, IdError::Reused)),
             Err(error) => Err(error_of_id(&id, error)),
         }

@@ -8,15 +8,16 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use coordproto::answer::BadArgument;
-use coordproto::api::requests::Storage;
-use coordproto::slot::{Retention, SLOTS};
+use coordproto::jetstream::requests::StorageType;
+use coordproto::slot::{RetentionSettings, SLOTS, Slot};
 
-use super::open::Opening;
-use super::{Coordination, Error, Options};
-use crate::broker::{self, Access, Cluster, DEFAULT_PREFIX, Tls};
+use super::open::{LEASE_SLOTS, OpeningOptions};
+use super::{Coordination, CoordinationOptions, Error};
+use crate::broker::{self, Access, DEFAULT_PREFIX, EmbeddedCluster, Tls};
 use crate::env::Env;
-use crate::jetstream::{self, ConnectError, Jetstream, Roaming};
-use crate::store::nats::{Nats, SettingNames};
+use crate::jetstream::{self, ConnectError, Jetstream, RoamingServers};
+use crate::slots::buckets::Buckets;
+use crate::store::nats::{NatsStore, SettingNames};
 use crate::store::{BucketSpec, OpenError, Store};
 
 /// A member that has just started can deny a bucket that exists. So a second denial must follow after this time.
@@ -25,59 +26,60 @@ const DENIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// The settings of a connection. Await it to connect.
 #[must_use = "await it to connect"]
 pub struct Connect {
-    to: To,
+    to: ConnectTarget,
     credentials: Option<PathBuf>,
     tls: Tls,
     replicas: Option<u8>,
     connect_within: Duration,
-    is_leases_only: bool,
+    /// The slots whose buckets open with the connection.
+    slots: &'static [&'static Slot],
     is_on_callers_runtime: bool,
     setting_names: &'static SettingNames,
-    options: Options,
+    options: CoordinationOptions,
 }
 
-enum To {
+enum ConnectTarget {
     Url(String),
     Access(Access),
-    Embedded(broker::Settings),
+    Embedded(broker::ClusterOptions),
 }
 
 /// Connects to a NATS. The URL may contain a user and a password. Separate several URLs by commas, as `crewlet broker`
 /// prints them. The connection then also leaves a server that is cut off from the others.
 ///
 /// ```no_run
-/// # async fn connected() -> Result<(), engine::Error> {
-/// let coordination = engine::connect("nats://127.0.0.1:4222").node("n1").await?;
+/// # async fn connected() -> Result<(), crate::Error> {
+/// let coordination = crate::connect("nats://127.0.0.1:4222").node("n1").await?;
 /// # Ok(())
 /// # }
 /// ```
 pub fn connect(url: impl Into<String>) -> Connect {
-    Connect::to(To::Url(url.into()))
+    Connect::to(ConnectTarget::Url(url.into()))
 }
 
-/// Connects with all settings of an [`Access`]: to an external NATS, or to a [`NodeBroker`](crate::broker::NodeBroker). While
+/// Connects with all settings of an [`Access`]: to an external NATS, or to a [`NodeBroker`](crewlet_cluster::broker::NodeBroker). While
 /// the cluster has no quorum, this fails with an error that [`Error::is_retriable`] accepts, and the caller connects again.
 pub fn connect_to(access: Access) -> Connect {
     let prefix = access.prefix().to_owned();
-    Connect::to(To::Access(access)).prefix(prefix)
+    Connect::to(ConnectTarget::Access(access)).prefix(prefix)
 }
 
 /// Starts an embedded broker and connects to it. The broker stops with the last handle, and its data is deleted.
 pub fn embedded() -> Connect {
-    Connect::to(To::Embedded(broker::Settings::new(1)))
+    Connect::to(ConnectTarget::Embedded(broker::ClusterOptions::new(1)))
 }
 
 impl Connect {
-    fn to(to: To) -> Connect {
-        let lease_ttl = Retention::default().lease_ttl;
-        let options = Options { node: None, prefix: DEFAULT_PREFIX.to_owned(), replicas: 1, lease_ttl };
+    fn to(to: ConnectTarget) -> Connect {
+        let lease_ttl = RetentionSettings::default().lease_ttl;
+        let options = CoordinationOptions { node: None, prefix: DEFAULT_PREFIX.to_owned(), replicas: 1, lease_ttl };
         Connect {
             to,
             credentials: None,
             tls: Tls::default(),
             replicas: None,
             connect_within: Duration::from_secs(10),
-            is_leases_only: false,
+            slots: LEASE_SLOTS,
             is_on_callers_runtime: false,
             setting_names: &SettingNames::OF_LIBRARY,
             options,
@@ -122,16 +124,6 @@ impl Connect {
         self
     }
 
-    /// Opens only the three buckets of leases, where a handle otherwise opens all 24 that a Crewlet node needs. Each bucket is a
-    /// stream, and an account may have a limit of those.
-    ///
-    /// Locks, elections, listings and [shards](Coordination::shards) need no more. The first [budget](Coordination::budget)
-    /// opens a fourth. The methods for a node's records, such as [`Coordination::rate`], then panic.
-    pub fn leases_only(mut self) -> Connect {
-        self.is_leases_only = true;
-        self
-    }
-
     /// How long the first connection may take. Default: 10 s.
     pub fn within(mut self, limit: Duration) -> Connect {
         self.connect_within = limit;
@@ -153,29 +145,38 @@ impl Connect {
         self
     }
 
-    async fn open(self) -> Result<Coordination, Error> {
+    /// Opens and checks the buckets of all slots with the connection, as a node does.
+    #[doc(hidden)]
+    pub fn all_buckets(mut self) -> Connect {
+        self.slots = &SLOTS;
+        self
+    }
+
+    /// Connects, and opens a handle over what `wrap` makes of the store.
+    #[doc(hidden)]
+    pub async fn open_over<S: Store>(self, wrap: fn(NatsStore) -> S) -> Result<Coordination<Buckets<S>>, Error> {
         let Connect {
             to,
             credentials,
             tls,
             replicas,
             connect_within,
-            is_leases_only,
+            slots,
             is_on_callers_runtime,
             setting_names,
             mut options,
         } = self;
         let env = Env::system();
         let (access, cluster) = match to {
-            To::Access(access) => (access.with_settings(credentials, tls), None),
-            To::Url(urls) => (Access::external(&urls, credentials, tls)?, None),
-            To::Embedded(settings) => {
-                let cluster = Box::pin(Cluster::start(settings, env.clone())).await?;
+            ConnectTarget::Access(access) => (access.with_settings(credentials, tls), None),
+            ConnectTarget::Url(urls) => (Access::external(&urls, credentials, tls)?, None),
+            ConnectTarget::Embedded(settings) => {
+                let cluster = Box::pin(EmbeddedCluster::start(settings, env.clone())).await?;
                 (cluster.access().clone(), Some(cluster))
             }
         };
         let name = options.node.clone().unwrap_or_else(|| "crewlet".to_owned());
-        let link = jetstream::Options { connect_within, ..jetstream::Options::named(name) };
+        let link = jetstream::ConnectionOptions { connect_within, ..jetstream::ConnectionOptions::named(name) };
         let no_runtime = |error| ConnectError::Unreachable {
             urls: access.urls().join(","),
             within: connect_within,
@@ -193,7 +194,7 @@ impl Connect {
         let may_be_cluster = server.cluster.is_some() || !server.has_jetstream || access.domain().is_some();
         // The members choose the settings of their buckets, so a client that joins them demands none.
         options.replicas = replicas.unwrap_or_else(|| if may_be_cluster && !access.is_join() { 3 } else { 1 });
-        let mut store = Nats::new(jetstream, Storage::File).sized(access.bucket_bytes()).naming(setting_names);
+        let mut store = NatsStore::new(jetstream, StorageType::File).sized(access.bucket_bytes()).naming(setting_names);
         if replicas.is_none() {
             store = store.accepting_lone_server();
         }
@@ -207,20 +208,23 @@ impl Connect {
                 return Err(unknown.into());
             }
         }
-        let opening = Opening { is_leases_only, embedded: cluster };
-        Box::pin(Coordination::with(env, &store, options, opening)).await
+        let opening = OpeningOptions { slots, embedded: cluster };
+        Box::pin(Coordination::with(env, &wrap(store), options, opening)).await
     }
 }
 
-async fn dial(env: Env, access: Access, link: jetstream::Options) -> Result<Jetstream, Error> {
+async fn dial(env: Env, access: Access, link: jetstream::ConnectionOptions) -> Result<Jetstream, Error> {
     let base = access.connect_options().await?;
-    let roaming =
-        if access.is_join() { Some(Roaming::Members) } else { (access.urls().len() > 1).then_some(Roaming::Listed) };
+    let roaming = if access.is_join() {
+        Some(RoamingServers::Members)
+    } else {
+        (access.urls().len() > 1).then_some(RoamingServers::Listed)
+    };
     Ok(Box::pin(Jetstream::open(roaming, access.domain(), env, access.urls(), base, link)).await?)
 }
 
 /// A client that joins a cluster creates no bucket, and the members create only their own. So it must not wait for others.
-async fn check_joined_prefix(store: &Nats, prefix: &str, bucket: &BucketSpec) -> Result<(), Error> {
+async fn check_joined_prefix(store: &NatsStore, prefix: &str, bucket: &BucketSpec) -> Result<(), Error> {
     if prefix == DEFAULT_PREFIX {
         return Ok(());
     }
@@ -240,6 +244,6 @@ impl IntoFuture for Connect {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(self.open())
+        Box::pin(self.open_over(|nats| nats))
     }
 }

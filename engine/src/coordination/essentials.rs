@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use coordproto::key::{Class, Resource};
+use coordproto::key::{KeyClass, Resource};
 use coordproto::lease::{LeaseRequest, ends_by_age};
 use coordproto::record::lease::TenureValue;
 use serde_json::Value;
@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::keeper::Lease;
 use super::waiters::Outage;
 use super::{Acquire, Coordination, Error, JoinShards, Observer, OpenBudget, Request, Watch};
-use crate::election;
+use crate::failover;
 use crate::lease::{LeaseView, check_has_deadline};
 use crate::priority::Priority;
 use crate::store::Store;
@@ -20,12 +20,12 @@ use crate::store::Store;
 /// The longest pause between two requests for a seat or a presence that another node holds.
 const SEAT_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// # For programs: locks, elections, shards and budgets
+/// # Locks, elections, shards and budgets
 impl<S: Store> Coordination<S> {
     /// Requests a lease, without waiting for its holder. The engine renews it until it is released, dropped or lost.
     ///
     /// A name is `class:name`, for example `lock:report`. The TTL of a seat or a node is at most
-    /// [`Options::lease_ttl`](super::Options::lease_ttl). Any other TTL is at most three hours. Each is in whole milliseconds.
+    /// [`Options::lease_ttl`](super::CoordinationOptions::lease_ttl). Any other TTL is at most three hours. Each is in whole milliseconds.
     ///
     /// # Errors
     /// An invalid name or TTL; or unknown. After an unknown, the engine releases a lease that the broker may have granted.
@@ -138,7 +138,7 @@ impl<S: Store> Coordination<S> {
     /// An invalid name, or unknown.
     pub async fn holder(&self, name: &str) -> Result<Option<LeaseView>, Error> {
         let resource = self.0.leases.resource(name)?;
-        Ok(election::by_quorum(self.0.leases.get(&resource)).await?)
+        Ok(failover::by_quorum(self.0.leases.get(&resource)).await?)
     }
 
     /// The live leases of a class, for example `lock`. On a cluster, a quorum confirms the list, which costs a write.
@@ -146,7 +146,7 @@ impl<S: Store> Coordination<S> {
     /// # Errors
     /// An invalid class, or unknown. The list is never short.
     pub async fn list(&self, class: &str) -> Result<Vec<LeaseView>, Error> {
-        Ok(self.0.leases.list_by_quorum(&Class::parse(class)?).await?)
+        Ok(self.0.leases.list_by_quorum(&KeyClass::parse(class)?).await?)
     }
 
     /// Watches the leases of a class. See [`Watch::changed`] and [`Watch::updated`].
@@ -154,11 +154,11 @@ impl<S: Store> Coordination<S> {
     /// # Errors
     /// An invalid class.
     pub fn watch(&self, class: &str) -> Result<Watch<S>, Error> {
-        Ok(Watch::new(self.clone(), Class::parse(class)?))
+        Ok(Watch::new(self.clone(), KeyClass::parse(class)?))
     }
 
     /// Announces this node with a status. [`Coordination::list`] of `node` shows it.
-    /// A fleet of `crewlet` nodes does not count [a program](coordproto::presence::is_program) as one of them.
+    /// A fleet of `crewlet` nodes does not count a program as one of them.
     ///
     /// # Errors
     /// As [`Coordination::acquire`].

@@ -20,15 +20,15 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 pub use self::held::Lease;
-use self::names::Names;
 pub(super) use self::names::ReservedName;
+use self::names::ReservedNames;
 pub use super::beats::seats_per_burst;
-use super::beats::{Beats, Groups};
+use super::beats::{RenewalGroups, RenewalSchedule};
 use super::waiters::Queues;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
-use crate::jetstream::Meter;
-use crate::lease::{Lease as Handle, LeaseState, Leases, Renew, Renewal};
+use crate::jetstream::CostMeter;
+use crate::lease::{LeaseState, Leases, RenewAnswer, RenewalResult, Tenure};
 use crate::metrics::{ByClass, class_index};
 use crate::store::Store;
 use crate::tasks::Task;
@@ -48,22 +48,22 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CLOCK_JUMP_CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Renewals that were sent together, for an observer that measures them.
-pub struct Burst {
+pub struct RenewalBurst {
     /// The renewals, in the order of their requests.
-    pub renewals: Vec<Due>,
+    pub renewals: Vec<DueRenewal>,
     /// When they were sent.
     pub sent: Instant,
     /// Receives their results, in the same order.
-    pub results: oneshot::Receiver<Vec<Renewed>>,
+    pub results: oneshot::Receiver<Vec<BurstRenewal>>,
 }
 
 /// A renewal that is due.
 #[derive(Clone)]
-pub struct Due {
+pub struct DueRenewal {
     id: u64,
     group: Option<u8>,
     /// The lease.
-    pub lease: Handle,
+    pub lease: Tenure,
     /// When the renewal was due.
     pub at: Instant,
     /// Whether it repeats an unknown renewal.
@@ -72,10 +72,10 @@ pub struct Due {
     is_doubtful: bool,
 }
 
-/// The result of a renewal in a [`Burst`].
-pub struct Renewed {
+/// The result of a renewal in a [`RenewalBurst`].
+pub struct BurstRenewal {
     /// The answer and its time.
-    pub renewal: Renewal,
+    pub renewal: RenewalResult,
     /// The number of requests.
     pub requests: u64,
     /// When the next renewal is due; `None` when the lease is lost.
@@ -83,14 +83,14 @@ pub struct Renewed {
 }
 
 /// Renews leases. Clones share one task, which ends with the last clone and the last lease.
-pub struct Keeper<S: Store> {
+pub struct LeaseKeeper<S: Store> {
     shared: Arc<KeeperShared<S>>,
     _task: Arc<Task<()>>,
 }
 
-impl<S: Store> Clone for Keeper<S> {
+impl<S: Store> Clone for LeaseKeeper<S> {
     fn clone(&self) -> Self {
-        Keeper { shared: self.shared.clone(), _task: self._task.clone() }
+        LeaseKeeper { shared: self.shared.clone(), _task: self._task.clone() }
     }
 }
 
@@ -98,13 +98,13 @@ impl<S: Store> Clone for Keeper<S> {
 struct KeeperShared<S: Store> {
     env: Env,
     leases: Leases<S>,
-    beats: Beats,
+    beats: RenewalSchedule,
     /// The waiters that a release hands its lease to.
     queues: Option<Queues>,
     table: Mutex<RenewalTable>,
     /// Wakes the task: a renewal is due earlier than planned.
     due_sooner: Notify,
-    observer: Mutex<Option<mpsc::UnboundedSender<Burst>>>,
+    observer: Mutex<Option<mpsc::UnboundedSender<RenewalBurst>>>,
     /// The keepers of this handle's groups of shards.
     group_keepers: Mutex<Vec<Weak<KeeperShared<S>>>>,
 }
@@ -120,8 +120,8 @@ struct RenewalTable {
     abandoned_through: u64,
     /// How many leases ended before their holder released them. A group's keeper shares the count of its fleet.
     lost: Arc<Mutex<ByClass>>,
-    groups: Groups,
-    names: Names,
+    groups: RenewalGroups,
+    names: ReservedNames,
 }
 
 impl RenewalTable {
@@ -140,7 +140,7 @@ impl RenewalTable {
             // This is a presence, and its bound seats are lost with it. End the tenure, so that a later claim cannot
             // continue it.
             entry.handle.end();
-            let ended = self.leases.iter().filter(|(_, seat)| seat.handle.presence().is_some_and(Handle::is_over));
+            let ended = self.leases.iter().filter(|(_, seat)| seat.handle.presence().is_some_and(Tenure::is_over));
             let seat_ids = Vec::from_iter(ended.map(|(id, _)| *id));
             for seat_id in seat_ids {
                 self.end(seat_id, true);
@@ -166,7 +166,7 @@ impl RenewalTable {
         }
     }
 
-    fn count_loss(&mut self, handle: &Handle) {
+    fn count_loss(&mut self, handle: &Tenure) {
         self.lost.lock()[class_index(handle.resource().class())] += 1;
     }
 }
@@ -175,7 +175,7 @@ impl RenewalTable {
 struct KeptLease {
     /// The group of an unbound seat, whose seats are renewed in one burst.
     group: Option<u8>,
-    handle: Handle,
+    handle: Tenure,
     ttl: Duration,
     /// When the next renewal is due.
     due: Instant,
@@ -221,7 +221,7 @@ impl LeaseCheck {
         let presence_ends = handle.has_seats().then(|| handle.good_until());
         // A bound seat needs its presence. And if the bucket's age was lowered, the broker deletes the seat's record
         // before its holder stops.
-        let is_unsupported = handle.presence().is_some_and(Handle::is_over) || handle.seat_ttl() > self.seat_ttl;
+        let is_unsupported = handle.presence().is_some_and(Tenure::is_over) || handle.seat_ttl() > self.seat_ttl;
         // A jump of the leader's clock may have deleted a bound seat's record. The placer then waits only a lease TTL,
         // so a renewal must confirm the seat within half of that.
         let unconfirmed_jump = self.clock_jumped.filter(|seen| handle.presence().is_some() && handle.written() < *seen);
@@ -261,7 +261,7 @@ impl LeaseCheck {
 
 /// The result of a [`LeaseCheck`].
 struct DueRenewals {
-    renewals: Vec<Due>,
+    renewals: Vec<DueRenewal>,
     next_check: Instant,
 }
 
@@ -271,25 +271,31 @@ pub(super) struct LeaseCounts {
     pub(super) lost: ByClass,
 }
 
-impl<S: Store> Keeper<S> {
+impl<S: Store> LeaseKeeper<S> {
     /// Starts to renew leases, all with one TTL in one burst. The first is at `first`. An `observer` receives every
     /// burst.
     pub fn start(
         env: Env,
         leases: Leases<S>,
         first: Instant,
-        observer: Option<mpsc::UnboundedSender<Burst>>,
-    ) -> Keeper<S> {
-        Keeper::with(env, leases, Beats { first, bursts: Bursts::none(), has_groups: false }, None, observer)
+        observer: Option<mpsc::UnboundedSender<RenewalBurst>>,
+    ) -> LeaseKeeper<S> {
+        LeaseKeeper::with(
+            env,
+            leases,
+            RenewalSchedule { first, bursts: Bursts::none(), has_groups: false },
+            None,
+            observer,
+        )
     }
 
     pub(super) fn with(
         env: Env,
         leases: Leases<S>,
-        beats: Beats,
+        beats: RenewalSchedule,
         queues: Option<Queues>,
-        observer: Option<mpsc::UnboundedSender<Burst>>,
-    ) -> Keeper<S> {
+        observer: Option<mpsc::UnboundedSender<RenewalBurst>>,
+    ) -> LeaseKeeper<S> {
         let shared = KeeperShared {
             env,
             leases,
@@ -302,10 +308,10 @@ impl<S: Store> Keeper<S> {
         };
         let shared = Arc::new(shared);
         let task = shared.env.spawn(run(shared.clone()));
-        Keeper { shared, _task: Arc::new(task) }
+        LeaseKeeper { shared, _task: Arc::new(task) }
     }
 
-    pub(super) fn observe(&self) -> mpsc::UnboundedReceiver<Burst> {
+    pub(super) fn observe(&self) -> mpsc::UnboundedReceiver<RenewalBurst> {
         let (observer, bursts) = mpsc::unbounded_channel();
         *self.shared.observer.lock() = Some(observer);
         bursts
@@ -317,8 +323,8 @@ impl<S: Store> Keeper<S> {
         ReservedName::new(&self.shared, name)
     }
 
-    /// Includes the leases of a new group's keeper in [`Keeper::counts`].
-    pub(super) fn count_with(&self, group: &Keeper<S>) {
+    /// Includes the leases of a new group's keeper in [`LeaseKeeper::counts`].
+    pub(super) fn count_with(&self, group: &LeaseKeeper<S>) {
         let lost = self.shared.table.lock().lost.clone();
         group.shared.table.lock().lost = lost;
         let mut keepers = self.shared.group_keepers.lock();
@@ -341,7 +347,7 @@ impl<S: Store> Keeper<S> {
     }
 
     /// Renews this lease from now on.
-    pub fn keep(&self, handle: Handle, ttl: Duration) -> Lease<S> {
+    pub fn keep(&self, handle: Tenure, ttl: Duration) -> Lease<S> {
         let (lost, is_lost) = watch::channel(false);
         let mut table = self.shared.table.lock();
         table.last_id += 1;
@@ -376,7 +382,7 @@ impl<S: Store> Keeper<S> {
         {
             let mut table = self.shared.table.lock();
             table.abandoned_through = table.last_id;
-            table.groups = Groups::default();
+            table.groups = RenewalGroups::default();
             for (_, entry) in table.leases.drain() {
                 entry.lost.send_replace(true);
             }
@@ -412,7 +418,7 @@ impl<S: Store> KeeperShared<S> {
                     entry
                         .overdue_at
                         .get_or_insert(now + if is_doubtful { CLOCK_JUMP_CONFIRM_TIMEOUT } else { RETRY_DELAY_MAX });
-                    renewals.push(Due {
+                    renewals.push(DueRenewal {
                         id: *id,
                         group: entry.group,
                         lease: entry.handle.clone(),
@@ -436,7 +442,7 @@ impl<S: Store> KeeperShared<S> {
 
     /// The longest wait before an unanswered renewal is repeated. A bound seat has much time, unless the leader's clock
     /// has jumped since its last write.
-    fn retry_delay(&self, due: &Due) -> Duration {
+    fn retry_delay(&self, due: &DueRenewal) -> Duration {
         match due.lease.seat_ttl() {
             Some(seat_ttl) if self.leases.clock_jumped() <= Some(due.lease.written()) => seat_ttl / 60,
             _ => RETRY_DELAY_MAX.min(due.ttl / 12),
@@ -444,19 +450,20 @@ impl<S: Store> KeeperShared<S> {
     }
 
     /// Renews a burst, and plans the next renewal of each lease. `wait_max` may extend the usual deadline.
-    async fn renew(&self, due: Vec<Due>, wait_max: Duration) {
+    async fn renew(&self, due: Vec<DueRenewal>, wait_max: Duration) {
         let sent = self.env.now();
         let (answered, results) = oneshot::channel();
         if let Some(observer) = &*self.observer.lock() {
-            let _gone = observer.send(Burst { renewals: due.clone(), sent, results });
+            let _gone = observer.send(RenewalBurst { renewals: due.clone(), sent, results });
         }
-        let handles: Vec<Handle> = due.iter().map(|due| due.lease.clone()).collect();
+        let handles: Vec<Tenure> = due.iter().map(|due| due.lease.clone()).collect();
         let under_way = self.table.lock().leases.values().filter(|entry| entry.under_way).count();
         let wait_max = if under_way <= LONG_WAITS_MAX { wait_max } else { Duration::ZERO };
         // The burst's results arrive together. So its wait must end before any of its leases is due again or expires.
-        let limit = |due: &Due| if due.is_doubtful { sent } else { due.lease.good_until().min(sent + due.ttl / 3) };
+        let limit =
+            |due: &DueRenewal| if due.is_doubtful { sent } else { due.lease.good_until().min(sent + due.ttl / 3) };
         let reply_by = due.iter().map(limit).fold(sent + wait_max, Instant::min);
-        let (renewals, cost) = Meter::measure(self.leases.renew_all_through_election(&handles, reply_by)).await;
+        let (renewals, cost) = CostMeter::measure(self.leases.renew_all_through_election(&handles, reply_by)).await;
         // Each renewal is one request. Additional requests count for the first renewal.
         let mut extra_requests = cost.requests.saturating_sub(handles.len() as u64);
         // Retries with the same delay share one time. They stay one burst, which the brokers store with one sync.
@@ -465,8 +472,8 @@ impl<S: Store> KeeperShared<S> {
         let mut table = self.table.lock();
         let results = due.into_iter().zip(renewals).map(|(due, renewal)| {
             let next = match &renewal.answer {
-                Ok(Renew::Extended) => Some(self.beats.next(due.id, due.group, &due.lease, due.ttl, sent, now)),
-                Ok(Renew::Lost) => None,
+                Ok(RenewAnswer::Extended) => Some(self.beats.next(due.id, due.group, &due.lease, due.ttl, sent, now)),
+                Ok(RenewAnswer::Lost) => None,
                 Err(unknown) => {
                     tracing::debug!(resource = %due.lease.resource(), %unknown, "lease_renewal_unanswered");
                     let half = self.retry_delay(&due) / 2;
@@ -490,7 +497,7 @@ impl<S: Store> KeeperShared<S> {
                 }
                 _ => _ = table.end(due.id, true),
             }
-            Renewed { renewal, requests: 1 + std::mem::take(&mut extra_requests), next }
+            BurstRenewal { renewal, requests: 1 + std::mem::take(&mut extra_requests), next }
         });
         let _unobserved = answered.send(results.collect());
     }
@@ -538,17 +545,17 @@ mod tests {
     use coordproto::key::Resource;
 
     use super::*;
-    use crate::lease::{Claim, Config, LeaseRequest};
-    use crate::store::memory::Memory;
+    use crate::lease::{LeaseClaim, LeaseConfig, LeaseRequest};
+    use crate::store::memory::MemoryStore;
 
     #[tokio::test(start_paused = true)]
     async fn new_lease_starts_a_check_only_if_it_is_due_before_the_next() {
         let env = Env::seeded(1);
-        let leases = Leases::open(env.clone(), &Memory::new(env.clone()), &Config::default()).await.unwrap();
-        let keeper = Keeper::start(env.clone(), leases.clone(), env.now(), None);
+        let leases = Leases::open(env.clone(), &MemoryStore::new(env.clone()), &LeaseConfig::default()).await.unwrap();
+        let keeper = LeaseKeeper::start(env.clone(), leases.clone(), env.now(), None);
         let keep = async |name: &str, ttl: Duration| {
             let claim = leases.claim(&LeaseRequest::new(Resource::parse(name).unwrap(), "n1:a", ttl)).await.unwrap();
-            let Claim::Held(handle) = claim else { panic!("it is free") };
+            let LeaseClaim::Held(handle) = claim else { panic!("it is free") };
             let lease = keeper.keep(handle, ttl);
             env.sleep(CLOCK_CHECK_INTERVAL / 100).await;
             (lease, keeper.shared.table.lock().checks_at.unwrap())

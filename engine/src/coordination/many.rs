@@ -3,10 +3,10 @@
 //! Uses [`Leases::claim_all`](crate::lease::Leases::claim_all)'s bursts. Tests: `tests/src/cases/coordination.rs`.
 
 use super::{Acquire, Coordination, Error, Request};
-use crate::lease::Lease;
+use crate::lease::Tenure;
 use crate::store::Store;
 
-/// # For programs: many leases at once
+/// # Many leases at once
 impl<S: Store> Coordination<S> {
     /// Requests many leases, in bursts of up to 512. The answers are in the order of the requests.
     ///
@@ -17,8 +17,8 @@ impl<S: Store> Coordination<S> {
     /// ```
     /// # use engine::{Acquire, Request};
     /// # #[tokio::main]
-    /// # async fn main() -> Result<(), engine::Error> {
-    /// # let fleet = engine::embedded().await?;
+    /// # async fn main() -> Result<(), crate::Error> {
+    /// # let fleet = crate::embedded().await?;
     /// let requests = (0..100).map(|number| Request::new(format!("seat:{number}")));
     /// let mut held = Vec::new();
     /// for answer in fleet.acquire_all(requests).await {
@@ -39,7 +39,7 @@ impl<S: Store> Coordination<S> {
     /// As [`Coordination::acquire_all`], with each answer that of [`Coordination::acquire_under`].
     pub async fn acquire_all_under(
         &self,
-        presence: &Lease,
+        presence: &Tenure,
         requests: impl IntoIterator<Item = Request>,
     ) -> Vec<Result<Acquire<S>, Error>> {
         self.collect_answers(Some(presence), requests.into_iter().collect()).await
@@ -47,7 +47,7 @@ impl<S: Store> Coordination<S> {
 
     async fn collect_answers(
         &self,
-        presence: Option<&Lease>,
+        presence: Option<&Tenure>,
         requests: Vec<Request>,
     ) -> Vec<Result<Acquire<S>, Error>> {
         let mut answers = Vec::with_capacity(requests.len());
@@ -59,7 +59,7 @@ impl<S: Store> Coordination<S> {
     /// As [`Coordination::acquire_all`]. `answered` gets each answer as soon as it is known, with its request's place.
     pub(super) async fn acquire_each(
         &self,
-        presence: Option<&Lease>,
+        presence: Option<&Tenure>,
         requests: Vec<Request>,
         mut answered: impl FnMut(usize, Result<Acquire<S>, Error>),
     ) {

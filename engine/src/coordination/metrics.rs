@@ -2,24 +2,22 @@
 //!
 //! Uses [`crate::metrics`]. Tests: `engine/tests/engine/metrics.rs`.
 
-use coordproto::slot::BUDGETS;
-
 use super::Coordination;
-use crate::jetstream::{Jetstream, Traffic};
+use crate::jetstream::Jetstream;
 use crate::metrics::table::is_family;
 use crate::metrics::{Latency, Metrics};
 use crate::slots::buckets::Buckets;
-use crate::store::{Bucket, Store};
+use crate::store::Store;
 
-/// # For programs: metrics
+/// # Metrics
 impl<S: Store> Coordination<Buckets<S>> {
     /// What this handle and its clones have counted since it was opened. It reads memory only, and works without a broker.
     ///
     /// ```
     /// # use std::time::Duration;
     /// # #[tokio::main]
-    /// # async fn main() -> Result<(), engine::Error> {
-    /// let coordination = engine::embedded().await?;
+    /// # async fn main() -> Result<(), crate::Error> {
+    /// let coordination = crate::embedded().await?;
     /// let _lease = coordination.wait_for("lock:report", Duration::from_secs(30)).await?;
     /// let metrics = coordination.metrics();
     /// assert_eq!(metrics.leases_held("lock"), Some(1));
@@ -28,21 +26,20 @@ impl<S: Store> Coordination<Buckets<S>> {
     /// # }
     /// ```
     pub fn metrics(&self) -> Metrics {
-        let (of_leases, times) = self.0.leases.counts();
-        let mut operations: Vec<_> = of_leases.collect();
+        let of_leases = self.0.leases.counts();
+        let mut operations: Vec<_> = of_leases.operations().collect();
         let [mut lease, mut write, mut read, mut list] = <[Latency; 4]>::default();
-        lease.absorb(times);
-        let opened = self.buckets().iter().map(|(slot, bucket)| (*slot, bucket));
-        // A handle without a node's records opens the budgets at their first use.
-        let opened_later = self.0.budgets.get().filter(|_| self.0.slots.is_none()).map(|bucket| (&BUDGETS, bucket));
-        for (slot, bucket) in opened.chain(opened_later) {
-            let counters = &bucket.notes().counters;
-            if is_family(slot) {
-                operations.push(counters.answers.snapshot(slot.name));
+        lease.absorb(&of_leases.writes);
+        read.absorb(&of_leases.reads);
+        list.absorb(&of_leases.listings);
+        for bucket in self.0.store.all() {
+            let counts = bucket.counts();
+            if is_family(bucket.slot()) {
+                operations.push(counts.answers.snapshot(bucket.slot().name));
             }
-            write.absorb(&counters.writes);
-            read.absorb(&counters.reads);
-            list.absorb(&counters.listings);
+            write.absorb(&counts.writes);
+            read.absorb(&counts.reads);
+            list.absorb(&counts.listings);
         }
         let leases = self.0.keeper.counts();
         let connection = self.0.store.connection();
@@ -56,8 +53,9 @@ impl<S: Store> Coordination<Buckets<S>> {
         }
     }
 
-    /// The connection's requests and bytes by bucket and kind. Empty for a store in memory.
-    pub fn traffic(&self) -> Vec<Traffic> {
-        self.0.store.connection().map(Jetstream::traffic).unwrap_or_default()
+    /// The connection to the brokers. `None` for a store in memory.
+    #[doc(hidden)]
+    pub fn connection(&self) -> Option<&Jetstream> {
+        self.0.store.connection()
     }
 }

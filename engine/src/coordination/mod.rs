@@ -22,7 +22,6 @@ pub mod once;
 mod open;
 mod records;
 mod reservations;
-mod retention;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -31,15 +30,12 @@ pub mod waiters;
 mod watch;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::answer::{BadArgument, Unknown};
-use coordproto::api::info::ReplicaState;
-use coordproto::key::{Class, Resource};
+use coordproto::answer::BadArgument;
+use coordproto::key::{KeyClass, Resource};
 use coordproto::lease::LeaseRequest;
-use coordproto::slot::{DUTIES, LEASES};
-use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -47,28 +43,28 @@ use serde_json::Value;
 pub use self::budget::{Budget, OpenBudget, Reserved};
 pub use self::connect::{Connect, connect, connect_to, embedded};
 pub use self::error::Error;
-use self::keeper::{Keeper, Lease, ReservedName};
+use self::keeper::{Lease, LeaseKeeper, ReservedName};
 pub use self::observer::{Leader, Observer};
-use self::records::Slots;
+use self::records::FleetRecords;
 pub use self::shards::{JoinShards, Shard, Shards};
 use self::waiters::Queues;
 pub use self::watch::Watch;
 use crate::broadcast::Broadcast;
-use crate::broker::Cluster;
+use crate::broker::EmbeddedCluster;
 use crate::bursts::Bursts;
-use crate::clocks::{Clocks, DRIFT};
+use crate::clocks::{DRIFT, MemberClocks};
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
-use crate::lease::{Claim, ClaimMode, Family, Lease as Handle, Leases, Refusal};
-use crate::metrics::answers::Answer;
-use crate::slots::Settings;
+use crate::lease::{ClaimMode, LeaseClaim, LeaseOperation, Leases, Refusal, Tenure};
+use crate::metrics::answers::OperationEnd;
+use crate::slots::BucketSettings;
 use crate::slots::buckets::Buckets;
-use crate::store::nats::Nats;
-use crate::store::{Bucket, Store, sweep};
+use crate::store::Store;
+use crate::store::nats::NatsStore;
 
 /// The answer to [`Coordination::acquire`].
 #[must_use = "a lease that is dropped is released"]
-pub enum Acquire<S: Store = Buckets<Nats>> {
+pub enum Acquire<S: Store = Buckets<NatsStore>> {
     /// This process holds the lease.
     Held(Lease<S>),
     /// Another owner holds the lease.
@@ -88,8 +84,8 @@ pub enum Acquire<S: Store = Buckets<Nats>> {
 /// | see who holds what | [`holder`](Self::holder), [`list`](Self::list), [`watch`](Self::watch) |
 /// | appear in a list of live processes | [`announce`](Self::announce) |
 ///
-/// [`metrics`](Self::metrics) follows them. The sections after that serve a Crewlet node.
-pub struct Coordination<S: Store = Buckets<Nats>>(Arc<CoordinationInner<S>>);
+/// [`metrics`](Self::metrics) follows them, and then the further kinds of record.
+pub struct Coordination<S: Store = Buckets<NatsStore>>(Arc<CoordinationInner<S>>);
 
 impl<S: Store> Clone for Coordination<S> {
     fn clone(&self) -> Self {
@@ -106,24 +102,21 @@ struct CoordinationInner<S: Store> {
     owner: String,
     /// Whether the node has the same name after a restart.
     has_stable_name: bool,
-    settings: Settings,
+    settings: BucketSettings,
     broadcast: Broadcast,
     bursts: Bursts,
-    clocks: Clocks,
+    clocks: MemberClocks,
     leases: Leases<S>,
-    keeper: Keeper<S>,
+    keeper: LeaseKeeper<S>,
     /// The lines of waiters, one for each lease.
     queues: Queues,
     cached_names: Mutex<Option<CachedNames>>,
     /// The presence that [`Coordination::announce`] last acquired.
-    announced: Mutex<Option<Handle>>,
-    /// `None` on a handle that has opened only the leases.
-    slots: Option<Slots<S>>,
-    /// The bucket of the budgets, from the first use of one.
-    budgets: OnceLock<S::Bucket>,
+    announced: Mutex<Option<Tenure>>,
+    records: Arc<FleetRecords<S>>,
     store: S,
     /// Stops when the last handle is dropped.
-    embedded: Option<Cluster>,
+    embedded: Option<EmbeddedCluster>,
 }
 
 /// The last result of [`Coordination::names`].
@@ -135,7 +128,7 @@ struct CachedNames {
 
 /// The settings of a [`Coordination`].
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct CoordinationOptions {
     /// The node's name. Default: a random one.
     pub node: Option<String>,
     /// The first part of every bucket's name.
@@ -146,70 +139,15 @@ pub struct Options {
     pub lease_ttl: Duration,
 }
 
-/// # For a Crewlet node: upkeep of the buckets
+#[doc(hidden)]
 impl<S: Store> Coordination<Buckets<S>> {
-    /// Every slot with its bucket, for a program that copies records as they are stored.
-    pub fn buckets(&self) -> &[(&'static coordproto::slot::Slot, S::Bucket)] {
-        self.0.store.opened()
-    }
-
-    /// Deletes old removal markers from every bucket that keeps them, and logs the results. One node of the fleet calls
-    /// this every quarter of an hour.
-    pub async fn sweep_markers(&self) {
-        // The log has each bucket's result, and the next sweep repeats what failed.
-        let _logged = sweep::coordination_markers(self.0.store.opened(), sweep::MARKER_RETENTION).await;
+    /// The buckets of all slots, for a program that keeps records of its own in them, or copies records as they are stored.
+    pub fn buckets(&self) -> &Buckets<S> {
+        &self.0.store
     }
 }
 
-/// # For a Crewlet node: upkeep on NATS
-impl Coordination {
-    /// Deletes the leases of the classes `seat`, `node` and `worker`. Call it only
-    /// before the first claim of the store's only node: another holder would not notice.
-    ///
-    /// # Errors
-    /// Unknown. The leases then end after their TTL.
-    pub async fn forget_leases(&self) -> Result<(), Unknown> {
-        let workers = Class::parse("worker").expect("it is made of literal bytes").filter();
-        for (slot, bucket) in self.0.store.opened() {
-            if *slot == &LEASES {
-                bucket.purge_all().await?;
-            } else if *slot == &DUTIES {
-                // The holders of other classes live outside this process, and go on working.
-                let through = bucket.standing(bucket.deadline()).await?.last_seq;
-                Bucket::purge_all(bucket, &workers, through).await?;
-            }
-        }
-        Ok(())
-    }
-
-    /// The replicas of every bucket, by the bucket's name. A broker outside a cluster has none.
-    ///
-    /// # Errors
-    /// Unknown, also when one bucket has no leader.
-    pub async fn replicas(&self) -> Result<Vec<(String, Vec<ReplicaState>)>, Unknown> {
-        let opened = self.0.store.opened();
-        let buckets = opened.iter().map(|(_, bucket)| async move {
-            let replicas = bucket.replica_states().await?;
-            Ok((bucket.name().to_owned(), replicas))
-        });
-        try_join_all(buckets).await
-    }
-
-    /// The replicas of one bucket, in one request. A caller that increments `turn` at each call cycles through all
-    /// buckets.
-    ///
-    /// # Errors
-    /// Unknown, also when the bucket has no leader.
-    pub async fn replicas_in_turn(&self, turn: usize) -> Result<Vec<ReplicaState>, Unknown> {
-        let opened = self.0.store.opened();
-        match opened.get(turn % opened.len().max(1)) {
-            Some((_, bucket)) => bucket.replica_states().await,
-            None => Ok(Vec::new()),
-        }
-    }
-}
-
-/// # For a Crewlet node: seats, presence and the connection
+/// # This process and its connection
 impl<S: Store> Coordination<S> {
     /// Like [`Coordination::acquire`], with a status.
     ///
@@ -219,7 +157,7 @@ impl<S: Store> Coordination<S> {
         self.claim(None, request).await
     }
 
-    async fn claim(&self, presence: Option<&Handle>, request: Request) -> Result<Acquire<S>, Error> {
+    async fn claim(&self, presence: Option<&Tenure>, request: Request) -> Result<Acquire<S>, Error> {
         Ok(Box::pin(self.claim_and_keep(presence, &self.terms_of(request)?)).await?)
     }
 
@@ -233,7 +171,7 @@ impl<S: Store> Coordination<S> {
     /// given.
     async fn claim_and_keep(
         &self,
-        presence: Option<&Handle>,
+        presence: Option<&Tenure>,
         terms: &LeaseRequest,
     ) -> Result<Acquire<S>, coordproto::answer::Error> {
         let reserved = match self.reserve_name(terms.resource.name()) {
@@ -245,8 +183,8 @@ impl<S: Store> Coordination<S> {
             None => self.0.leases.claim_as(terms, ClaimMode::Reserved).await,
         };
         Ok(match claim? {
-            Claim::Held(handle) => Acquire::Held(self.keep(handle, terms.ttl, reserved)),
-            Claim::Refused(refusal) => Acquire::Refused(refusal),
+            LeaseClaim::Held(handle) => Acquire::Held(self.keep(handle, terms.ttl, reserved)),
+            LeaseClaim::Refused(refusal) => Acquire::Refused(refusal),
         })
     }
 
@@ -254,13 +192,13 @@ impl<S: Store> Coordination<S> {
     /// lease.
     fn reserve_name(&self, name: &str) -> Result<ReservedName<S>, Refusal> {
         self.0.keeper.reserve(name).ok_or_else(|| {
-            self.0.leases.count_unsent(Family::Claim, Answer::No);
+            self.0.leases.count_unsent(LeaseOperation::Claim, OperationEnd::No);
             Refusal::Held { by: self.0.owner.clone(), epoch: None }
         })
     }
 
     /// Renews a granted lease from now on.
-    fn keep(&self, handle: Handle, ttl: Duration, reserved: ReservedName<S>) -> Lease<S> {
+    fn keep(&self, handle: Tenure, ttl: Duration, reserved: ReservedName<S>) -> Lease<S> {
         let mut lease = self.0.keeper.keep(handle, ttl);
         lease.reserved = Some(reserved);
         lease
@@ -269,12 +207,13 @@ impl<S: Store> Coordination<S> {
     /// As [`Coordination::delegated`], with the line of waiters. It serves the node, and is no part of the promised
     /// API.
     #[doc(hidden)]
-    pub fn queued(&self) -> waiters::Queued<'_, S> {
-        waiters::Queued(self)
+    pub fn queued(&self) -> waiters::QueuedLeases<'_, S> {
+        waiters::QueuedLeases(self)
     }
 
     /// The same leases, for holders outside this process, such as the clients of a node's API.
-    pub fn delegated(&self) -> crate::lease::Delegated<'_, S> {
+    #[doc(hidden)]
+    pub fn delegated(&self) -> crate::lease::DelegatedLeases<'_, S> {
         self.0.leases.delegated()
     }
 
@@ -283,9 +222,10 @@ impl<S: Store> Coordination<S> {
     ///
     /// # Errors
     /// An invalid class, or unknown. Only a cut-off leader gives fewer names, for up to 20 s.
+    #[doc(hidden)]
     pub async fn names(&self, class: &str) -> Result<BTreeSet<String>, Error> {
         let asked_at = self.0.env.now();
-        let names = self.0.leases.names(&Class::parse(class)?).await?;
+        let names = self.0.leases.names(&KeyClass::parse(class)?).await?;
         *self.0.cached_names.lock() = Some(CachedNames { class: class.to_owned(), asked_at, names: names.clone() });
         Ok(names)
     }
@@ -295,6 +235,7 @@ impl<S: Store> Coordination<S> {
     ///
     /// # Errors
     /// As [`Coordination::names`].
+    #[doc(hidden)]
     pub async fn recent_names(&self, class: &str, within: Duration) -> Result<BTreeSet<String>, Error> {
         let is_recent =
             |cached: &&CachedNames| cached.class == class && self.0.env.now().since(cached.asked_at) < within;
@@ -307,17 +248,20 @@ impl<S: Store> Coordination<S> {
 
     /// Whether the brokers answer this connection, but have been slow for some seconds. A caller should then start less
     /// work.
+    #[doc(hidden)]
     pub fn is_overloaded(&self) -> bool {
         self.0.store.connection().is_some_and(Jetstream::is_overloaded)
     }
 
     /// A time limit for this many requests in a row: `usual`, or more if the measured distance to the brokers needs it.
+    #[doc(hidden)]
     pub fn allow_for_distance(&self, usual: Duration, requests: u32) -> Duration {
         self.0.store.connection().map_or(usual, |connection| connection.distance().allow(usual, requests))
     }
 
     /// How long this many requests in a row may take because of the distance alone. A queue at the brokers does not
     /// raise it.
+    #[doc(hidden)]
     pub fn transit_time(&self, requests: u32) -> Duration {
         self.0
             .store
@@ -326,12 +270,14 @@ impl<S: Store> Coordination<S> {
     }
 
     /// The clocks of the members that have answered this connection.
-    pub fn clocks(&self) -> &Clocks {
+    #[doc(hidden)]
+    pub fn clocks(&self) -> &MemberClocks {
         &self.0.clocks
     }
 
     /// Whether the leader's clock has jumped ahead within the last TTL. A seat without a record may then still have a
     /// holder.
+    #[doc(hidden)]
     pub fn seats_may_expire_early(&self) -> bool {
         let now = self.0.env.now();
         let ttl = self.lease_ttl();
@@ -344,22 +290,26 @@ impl<S: Store> Coordination<S> {
     ///
     /// # Errors
     /// An invalid class, or unknown: call it again.
+    #[doc(hidden)]
     pub async fn release_ended(&self, class: &str, owner: &str) -> Result<usize, Error> {
-        Ok(Box::pin(self.0.leases.release_ended(&Class::parse(class)?, owner)).await?)
+        Ok(Box::pin(self.0.leases.release_ended(&KeyClass::parse(class)?, owner)).await?)
     }
 
     /// Reports each burst of renewals from now on. Keep receiving, or drop the result. A later call replaces the
     /// observer.
-    pub fn observe_renewals(&self) -> tokio::sync::mpsc::UnboundedReceiver<keeper::Burst> {
+    #[doc(hidden)]
+    pub fn observe_renewals(&self) -> tokio::sync::mpsc::UnboundedReceiver<keeper::RenewalBurst> {
         self.0.keeper.observe()
     }
 
     /// Messages to every node of the fleet that listens now.
+    #[doc(hidden)]
     pub fn broadcast(&self) -> &Broadcast {
         &self.0.broadcast
     }
 
     /// Gathers requests that no caller waits for. Await [`Bursts::next`] before such a request.
+    #[doc(hidden)]
     pub fn bursts(&self) -> &Bursts {
         &self.0.bursts
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use coordproto::answer::{Error as StoreError, Unknown};
 use coordproto::key::Resource;
 use coordproto::lease::split_bar;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use coordproto::record::lease::{LeaseRecord, TenureValue, node_of};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use serde_json::Value;
@@ -61,7 +61,7 @@ pub struct Observer {
 impl Observer {
     pub(super) fn new<S: Store>(coordination: Coordination<S>, resource: Resource) -> Observer {
         // Each result is found in a task, so a caller that often drops its future does not begin the same read again.
-        let results = stream::unfold(Election::new(coordination, resource), |mut election| {
+        let results = stream::unfold(ObservedElection::new(coordination, resource), |mut election| {
             tasks::spawn(Box::pin(async move { Some((election.next().await, election)) })).join()
         });
         Observer { results: results.boxed() }
@@ -81,7 +81,7 @@ impl Observer {
 }
 
 /// What an observer knows of its election.
-struct Election<S: Store> {
+struct ObservedElection<S: Store> {
     coordination: Coordination<S>,
     resource: Resource,
     /// The last result. `None` before the first.
@@ -101,10 +101,10 @@ struct PlannedRead {
     follows_events: bool,
 }
 
-impl<S: Store> Election<S> {
-    fn new(coordination: Coordination<S>, resource: Resource) -> Election<S> {
+impl<S: Store> ObservedElection<S> {
+    fn new(coordination: Coordination<S>, resource: Resource) -> ObservedElection<S> {
         let next_read = PlannedRead { at: coordination.env().now(), pause: CONFIRM_INTERVAL, follows_events: false };
-        Election { coordination, resource, reported: None, revision: 0, events: None, next_read }
+        ObservedElection { coordination, resource, reported: None, revision: 0, events: None, next_read }
     }
 
     async fn next(&mut self) -> Result<Option<Leader>, Unknown> {
@@ -130,7 +130,7 @@ impl<S: Store> Election<S> {
     }
 
     /// The next write that is newer than the last result. `None` at `by`, or when an event asks for a read.
-    async fn next_write(&mut self, by: Instant) -> Option<Version> {
+    async fn next_write(&mut self, by: Instant) -> Option<KeyVersion> {
         let env = self.env();
         while let Some(events) = &mut self.events {
             match env.within(by, events.events.recv()).await {
@@ -152,7 +152,7 @@ impl<S: Store> Election<S> {
         None
     }
 
-    fn leader_in(&mut self, version: &Version) -> Result<Option<Leader>, Unknown> {
+    fn leader_in(&mut self, version: &KeyVersion) -> Result<Option<Leader>, Unknown> {
         self.revision = version.revision;
         let record = LeaseRecord::of(version);
         let record = record.map_err(|cause| Unknown::settled("observe", self.resource.name(), cause))?;

@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
-use coordproto::record::charge::{ChargeRecord, Progress};
+use coordproto::record::charge::{ChargeProgress, ChargeRecord};
 use tokio::sync::oneshot;
 
 use super::Coordination;
 use crate::backoff::Backoff;
-use crate::election;
+use crate::failover;
 pub use crate::slots::budgets::SETTLE_WITHIN;
 use crate::slots::ledger::ChargeIds;
-use crate::store::{Last, Store};
+use crate::store::{NewestVersion, Store};
 
 /// How long a repeat waits for an attempt that is under way, and how often it looks.
 const RESULT_WITHIN: Duration = Duration::from_secs(2);
@@ -47,7 +47,7 @@ impl From<Error> for IdError {
     }
 }
 
-/// # For a Crewlet node: charges with an id
+#[doc(hidden)]
 impl<S: Store> Coordination<S> {
     /// Runs `count` and stores its result, or returns the result of an earlier attempt with this id. It outlives its caller.
     ///
@@ -58,9 +58,9 @@ impl<S: Store> Coordination<S> {
     pub async fn count_once<E: From<IdError> + Send + 'static>(
         &self,
         attempt: (String, ChargeRecord),
-        count: impl Future<Output = Result<Progress, E>> + Send + 'static,
+        count: impl Future<Output = Result<ChargeProgress, E>> + Send + 'static,
         is_in_doubt: fn(&E) -> bool,
-    ) -> Result<Progress, E> {
+    ) -> Result<ChargeProgress, E> {
         self.count_once_among(self.ledger().charge_ids(), attempt, count, is_in_doubt).await
     }
 
@@ -69,13 +69,13 @@ impl<S: Store> Coordination<S> {
         &self,
         ids: ChargeIds<S::Bucket>,
         (id, mut record): (String, ChargeRecord),
-        count: impl Future<Output = Result<Progress, E>> + Send + 'static,
+        count: impl Future<Output = Result<ChargeProgress, E>> + Send + 'static,
         is_in_doubt: fn(&E) -> bool,
-    ) -> Result<Progress, E> {
+    ) -> Result<ChargeProgress, E> {
         let this = self.clone();
         let asked_id = id.clone();
         let (reply, replied) = oneshot::channel();
-        self.env().detach(election::wait(self.env(), async move {
+        self.env().detach(failover::wait(self.env(), async move {
             let mut own = None;
             let is_stored = match this.take_id(&ids, &id, &record, &mut own).await {
                 Ok(Some(earlier)) => return drop(reply.send(repeat(&id, earlier, &record).map_err(E::from))),
@@ -83,18 +83,18 @@ impl<S: Store> Coordination<S> {
                 Err(Error::Unknown(unknown)) => {
                     // Without the record, nothing is known of earlier attempts.
                     drop(reply.send(Err(IdError::InDoubt(unknown.clone().after(Landing::InFlight)).into())));
-                    record.progress = Progress::Void;
+                    record.progress = ChargeProgress::Void;
                     unknown.landing == Landing::Settled || this.store_result(&ids, &id, &record, None).await
                 }
                 Ok(None) => {
-                    let counted = election::wait_until(Some(this.env().now() + SETTLE_WITHIN), count).await;
+                    let counted = failover::wait_until(Some(this.env().now() + SETTLE_WITHIN), count).await;
                     record.progress = match &counted {
                         Ok(progress) => progress.clone(),
-                        Err(error) if is_in_doubt(error) => Progress::InDoubt,
-                        Err(_) => Progress::Void,
+                        Err(error) if is_in_doubt(error) => ChargeProgress::InDoubt,
+                        Err(_) => ChargeProgress::Void,
                     };
                     // The record comes first, so that a repeat after the reply finds the result.
-                    let is_stored = election::wait_until(None, this.store_result(&ids, &id, &record, own)).await;
+                    let is_stored = failover::wait_until(None, this.store_result(&ids, &id, &record, own)).await;
                     drop(reply.send(counted));
                     is_stored
                 }
@@ -112,7 +112,7 @@ impl<S: Store> Coordination<S> {
 
     /// The reply of a task that goes on without its caller.
     pub(super) async fn in_time<T>(&self, id: &str, replied: oneshot::Receiver<T>) -> Result<T, IdError> {
-        let cause = match self.env().within(self.env().now() + election::OVER_WITHIN, replied).await {
+        let cause = match self.env().within(self.env().now() + failover::OVER_WITHIN, replied).await {
             Ok(Ok(reply)) => return Ok(reply),
             // The process shuts down.
             Ok(Err(_)) => Cause::Disconnected,
@@ -127,12 +127,12 @@ impl<S: Store> Coordination<S> {
         ids: &ChargeIds<S::Bucket>,
         id: &str,
         record: &ChargeRecord,
-        own: &mut Option<Last>,
+        own: &mut Option<NewestVersion>,
     ) -> Result<Option<ChargeRecord>, Error> {
         let until = self.env().now() + self.allow_for_distance(RESULT_WITHIN, 8);
         loop {
             match Box::pin(ids.note_charge_over(id, record, own)).await? {
-                Some(earlier) if earlier.progress == Progress::Begun && self.env().now() < until => {}
+                Some(earlier) if earlier.progress == ChargeProgress::Begun && self.env().now() < until => {}
                 found => return Ok(found),
             }
             self.env().sleep(LOOK_EVERY).await;
@@ -145,7 +145,7 @@ impl<S: Store> Coordination<S> {
         ids: &ChargeIds<S::Bucket>,
         id: &str,
         record: &ChargeRecord,
-        mut own: Option<Last>,
+        mut own: Option<NewestVersion>,
     ) -> bool {
         let Err(error) = Box::pin(ids.note_charge_over(id, record, &mut own)).await else { return true };
         tracing::debug!(%error, "charge_result_unanswered");
@@ -166,13 +166,13 @@ impl<S: Store> Coordination<S> {
 }
 
 /// The answer to a request whose id an earlier attempt has.
-pub(super) fn repeat(id: &str, earlier: ChargeRecord, asked: &ChargeRecord) -> Result<Progress, IdError> {
+pub(super) fn repeat(id: &str, earlier: ChargeRecord, asked: &ChargeRecord) -> Result<ChargeProgress, IdError> {
     if (&earlier.seat, earlier.tokens) != (&asked.seat, asked.tokens) {
         return Err(IdError::Reused);
     }
     let cause = match earlier.progress {
-        Progress::Begun => Cause::EarlierUnfinished,
-        Progress::InDoubt | Progress::Void => Cause::EarlierInDoubt,
+        ChargeProgress::Begun => Cause::EarlierUnfinished,
+        ChargeProgress::InDoubt | ChargeProgress::Void => Cause::EarlierInDoubt,
         result => return Ok(result),
     };
     Err(IdError::InDoubt(Unknown::in_flight("repeat", id, cause)))

@@ -2,66 +2,72 @@
 //!
 //! Uses [`Buckets`] and [`Leases`]. Tests: `tests/src/cases/coordination.rs`, `engine/tests/engine/connect.rs`.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use coordproto::answer::BadArgument;
 use coordproto::key::{Resource, escaped};
-use coordproto::presence::is_transient;
-use coordproto::slot::{DUTIES, EPOCHS, LEASES, Retention, SLOTS};
+use coordproto::record::hints::is_transient;
+use coordproto::slot::{DUTIES, EPOCHS, LEASES, RetentionSettings, SLOTS, Slot};
 use parking_lot::Mutex;
 
-use super::beats::Beats;
-use super::keeper::Keeper;
-use super::records::Slots;
+use super::beats::RenewalSchedule;
+use super::keeper::LeaseKeeper;
+use super::records::FleetRecords;
 use super::waiters::{Peers, Queues};
-use super::{Coordination, CoordinationInner, Error, Options};
+use super::{Coordination, CoordinationInner, CoordinationOptions, Error};
 use crate::broadcast::Broadcast;
-use crate::broker::Cluster;
+use crate::broker::EmbeddedCluster;
 use crate::env::Env;
 use crate::jetstream::Jetstream;
-use crate::lease::{Config, GroupTerms, Leases};
-use crate::slots::Settings;
+use crate::lease::{GroupTerms, LeaseConfig, Leases};
+use crate::slots::BucketSettings;
 use crate::slots::buckets::Buckets;
 use crate::store::Store;
 
-/// The settings of a handle beyond its [`Options`].
-pub(super) struct Opening {
-    /// Whether it leaves out the records of a node.
-    pub(super) is_leases_only: bool,
-    pub(super) embedded: Option<Cluster>,
+/// The slots that every handle needs.
+pub(super) const LEASE_SLOTS: &[&Slot] = &[&LEASES, &DUTIES, &EPOCHS];
+
+/// The settings of a handle beyond its [`CoordinationOptions`].
+pub(super) struct OpeningOptions {
+    /// The slots whose buckets open at once. Each other one opens at its first use.
+    pub(super) slots: &'static [&'static Slot],
+    pub(super) embedded: Option<EmbeddedCluster>,
 }
 
-/// # For a Crewlet node: opening over any store
+#[doc(hidden)]
 impl<S: Store> Coordination<Buckets<S>> {
     /// Opens every bucket of `store`, and starts to renew leases.
     ///
     /// # Errors
     /// An invalid setting, before anything is sent; or the buckets that cannot be used.
-    pub async fn open(env: Env, store: &S, options: Options) -> Result<Coordination<Buckets<S>>, Error> {
-        let opening = Opening { is_leases_only: false, embedded: None };
+    pub async fn open(env: Env, store: &S, options: CoordinationOptions) -> Result<Coordination<Buckets<S>>, Error> {
+        let opening = OpeningOptions { slots: &SLOTS, embedded: None };
         Coordination::with(env, store, options, opening).await
     }
 
     pub(super) async fn with(
         env: Env,
         store: &S,
-        options: Options,
-        opening: Opening,
+        options: CoordinationOptions,
+        opening: OpeningOptions,
     ) -> Result<Coordination<Buckets<S>>, Error> {
-        let Options { node, prefix, replicas, lease_ttl } = options;
+        let CoordinationOptions { node, prefix, replicas, lease_ttl } = options;
         let has_stable_name = node.as_deref().is_some_and(|node| !is_transient(node));
         let node = node.unwrap_or_else(|| format!("{:012x}", env.random() >> 16));
         // Checks the name now, because it becomes part of a lease's name.
         presence_of(&node)?;
-        let settings = Settings { prefix, replicas, retention: Retention { lease_ttl, ..Retention::default() } };
-        let slots = if opening.is_leases_only { &[&LEASES, &DUTIES, &EPOCHS][..] } else { &SLOTS };
-        let store = Buckets::open_slots(&env, store, &settings, slots).await?;
-        let config = Config { prefix: settings.prefix.clone(), replicas, lease_ttl };
+        let settings = BucketSettings {
+            prefix,
+            replicas,
+            retention: RetentionSettings { lease_ttl, ..RetentionSettings::default() },
+        };
+        let store = Buckets::open_slots(&env, store, &settings, opening.slots).await?;
+        let config = LeaseConfig { prefix: settings.prefix.clone(), replicas, lease_ttl };
         let leases = Leases::open(env.clone(), &store, &config).await?;
-        let slots = if opening.is_leases_only { None } else { Some(Box::pin(Slots::open(&store, &settings)).await?) };
+        let records = Arc::new(FleetRecords::new(&store));
         let broadcast = store.broadcast().below(&settings.prefix);
-        let parts = HandleParts { env, store, node, has_stable_name, settings, leases, broadcast };
-        Ok(Coordination(Arc::new(CoordinationInner { slots, embedded: opening.embedded, ..parts.assemble(None)? })))
+        let parts = HandleParts { env, store, node, has_stable_name, settings, leases, records, broadcast };
+        Ok(Coordination(Arc::new(CoordinationInner { embedded: opening.embedded, ..parts.assemble(None)? })))
     }
 }
 
@@ -76,6 +82,7 @@ impl<S: Store> Coordination<S> {
             has_stable_name: fleet.has_stable_name,
             settings: fleet.settings.clone(),
             leases: fleet.leases.group(terms),
+            records: fleet.records.clone(),
             broadcast: fleet.store.broadcast().below(&format!("{}.group.{}", fleet.settings.prefix, escaped(name))),
         };
         Ok(Coordination(Arc::new(parts.assemble(Some(&fleet.keeper))?)))
@@ -88,17 +95,21 @@ struct HandleParts<S: Store> {
     store: S,
     node: String,
     has_stable_name: bool,
-    settings: Settings,
+    settings: BucketSettings,
     leases: Leases<S>,
+    records: Arc<FleetRecords<S>>,
     broadcast: Broadcast,
 }
 
 impl<S: Store> HandleParts<S> {
     /// Starts to renew leases. Those of a group count in the metrics of the `fleet`.
-    fn assemble(self, fleet: Option<&Keeper<S>>) -> Result<CoordinationInner<S>, BadArgument> {
-        let HandleParts { env, store, node, has_stable_name, settings, leases, broadcast } = self;
-        let beats =
-            Beats { first: env.now() + env.jitter(leases.lease_ttl() / 3), bursts: store.bursts(), has_groups: true };
+    fn assemble(self, fleet: Option<&LeaseKeeper<S>>) -> Result<CoordinationInner<S>, BadArgument> {
+        let HandleParts { env, store, node, has_stable_name, settings, leases, records, broadcast } = self;
+        let beats = RenewalSchedule {
+            first: env.now() + env.jitter(leases.lease_ttl() / 3),
+            bursts: store.bursts(),
+            has_groups: true,
+        };
         // A restarted node is a new owner, and does not own its old leases.
         let owner = format!("{node}:{:016x}", env.random());
         let clocks = store.connection().map(Jetstream::clocks).cloned().unwrap_or_default();
@@ -109,7 +120,7 @@ impl<S: Store> HandleParts<S> {
             clocks: clocks.clone(),
             connection: store.connection().cloned(),
         });
-        let keeper = Keeper::with(env.clone(), leases.clone(), beats, Some(queues.clone()), None);
+        let keeper = LeaseKeeper::with(env.clone(), leases.clone(), beats, Some(queues.clone()), None);
         if let Some(fleet) = fleet {
             fleet.count_with(&keeper);
         }
@@ -128,8 +139,7 @@ impl<S: Store> HandleParts<S> {
             queues,
             cached_names: Mutex::default(),
             announced: Mutex::default(),
-            slots: None,
-            budgets: OnceLock::new(),
+            records,
             store,
             embedded: None,
         })

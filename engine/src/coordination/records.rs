@@ -1,24 +1,20 @@
-//! The records of a Crewlet node, one accessor for each slot.
+//! The records other than leases, one accessor for each slot.
 //!
 //! Uses [`crate::slots`]. Tests: the slots' own, in `tests/src/cases`.
 
+use coordproto::slot;
+
 use super::Coordination;
-use crate::slots::Settings;
-use crate::slots::brakes::Brakes;
+use crate::slots::buckets::Buckets;
 use crate::slots::budgets::Budgets;
-use crate::slots::changes::Journals;
 use crate::slots::channels::Channels;
 use crate::slots::config::Activations;
-use crate::slots::conversations::Conversations;
 use crate::slots::cooldowns::Cooldowns;
 use crate::slots::custody::Custody;
 use crate::slots::deliveries::DeliveryClaims;
 use crate::slots::fires::Fires;
 use crate::slots::follows::Follows;
-use crate::slots::histories::Histories;
-use crate::slots::inbox::Inbox;
 use crate::slots::integrations::Integrations;
-use crate::slots::keys::Keys;
 use crate::slots::ledger::Ledger;
 use crate::slots::mailboxes::Mailboxes;
 use crate::slots::objects::Objects;
@@ -29,80 +25,74 @@ use crate::slots::rebases::Rebases;
 use crate::slots::sandbox_runs::SandboxRuns;
 use crate::slots::secrets::Secrets;
 use crate::slots::status::Statuses;
-use crate::store::{OpenError, Store};
+use crate::store::{SlotBucket, Store};
 
-macro_rules! slots {
-    ($($(#[$doc:meta])* $name:ident: $slot:ident::$open:ident)*) => {
-        pub(super) struct Slots<S: Store> { $($name: $slot<S>,)* }
+macro_rules! records {
+    ($($(#[$doc:meta])* $name:ident: $family:ident in $slot:ident)*) => {
+        pub(super) struct FleetRecords<S: Store> {
+            /// Where programs keep their own budgets.
+            pub(super) budgets_bucket: SlotBucket<S::Bucket>,
+            $($name: $family<S>,)*
+        }
 
-        impl<S: Store> Slots<S> {
-            pub(super) async fn open(store: &S, settings: &Settings) -> Result<Slots<S>, OpenError> {
-                Ok(Slots { $($name: $slot::$open(store, settings).await?,)* })
+        impl<S: Store> FleetRecords<Buckets<S>> {
+            pub(super) fn new(buckets: &Buckets<S>) -> Self {
+                FleetRecords {
+                    budgets_bucket: buckets.of(&slot::BUDGETS).clone(),
+                    $($name: $family::on(buckets.of(&slot::$slot).clone()),)*
+                }
             }
         }
 
-        /// # For a Crewlet node: its records
+        /// # The records of a fleet
         ///
-        /// Each of these panics on a handle that was connected with [`leases_only`](crate::Connect::leases_only).
+        /// The first call on a kind of record opens its bucket, and creates it if it is missing.
         impl<S: Store> Coordination<S> {
             $($(#[$doc])*
-            #[track_caller]
-            pub fn $name(&self) -> &$slot<S> {
-                &self.0.slots.as_ref().expect("a node's records need a handle without `leases_only`").$name
+            pub fn $name(&self) -> &$family<S> {
+                &self.0.records.$name
             })*
         }
     };
 }
 
-slots! {
-    /// Seats that ended the processes that worked them.
-    brakes: Brakes::open
+records! {
     /// Token budgets and their counters.
-    budgets: Budgets::open
-    /// What changed in the fleet lately.
-    changes: Journals::open
+    budgets: Budgets in BUDGETS
     /// Questions between two seats.
-    channels: Channels::open
-    /// The company's active configuration.
-    config: Activations::open
+    channels: Channels in CHANNELS
+    /// The active configuration.
+    config: Activations in CONFIG
     /// Credentials that a vendor refuses for a while.
-    cooldowns: Cooldowns::open
+    cooldowns: Cooldowns in COOLDOWNS
     /// Which node keeps a batch of events.
-    custody: Custody::open
+    custody: Custody in CUSTODY
     /// Which node handles a delivery.
-    deliveries: DeliveryClaims::open
+    deliveries: DeliveryClaims in CLAIMS
     /// Scheduled dispatches that fire once.
-    fires: Fires::open
+    fires: Fires in FIRES
     /// Chat threads that a seat follows.
-    follows: Follows::open
-    /// Deliveries that wait for a seat.
-    inbox: Inbox::open
+    follows: Follows in FOLLOWS
     /// The reconcile states of integrations.
-    integrations: Integrations::open
+    integrations: Integrations in INTEGRATIONS
     /// Triggers that were worked.
-    ledger: Ledger::open
+    ledger: Ledger in LEDGER
     /// The seats' mailboxes.
-    mailboxes: Mailboxes::open
-    /// The object store of the company's files, and its last garbage collection.
-    objects: Objects::open
+    mailboxes: Mailboxes in MAILBOXES
+    /// The object store of a fleet's files, and its last garbage collection.
+    objects: Objects in OBJECTS
     /// Paused seats.
-    pauses: SeatPauses::open
+    pauses: SeatPauses in POSITIONS
     /// How far nodes have applied the state log, and what its trim waits for.
-    positions: Positions::open
+    positions: Positions in POSITIONS
     /// The limit on notifications.
-    rate: RateValve::open
+    rate: RateValve in RATE
     /// The timestamps for late work.
-    rebases: Rebases::open
+    rebases: Rebases in REBASES
     /// Detached coding runs.
-    sandbox_runs: SandboxRuns::open
+    sandbox_runs: SandboxRuns in SANDBOX_RUNS
     /// Sealed secrets.
-    secrets: Secrets::open
+    secrets: Secrets in SECRETS
     /// The configuration that each node applied.
-    status: Statuses::open
-    /// What was said last in the turns of each seat.
-    histories: Histories::open
-    /// The keys that seal the fleet's records, wrapped.
-    keys: Keys::open
-    /// Seals the records that hold conversations.
-    conversations: Conversations::open
+    status: Statuses in STATUS
 }

@@ -14,22 +14,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::BadArgument;
-use coordproto::api::ages::Ages;
-use coordproto::company::Placement;
+use coordproto::jetstream::ages::BucketAges;
 use coordproto::key::{KeyPrefix, Resource, shortened};
+use coordproto::placement::Placement;
 use coordproto::slot::{AGE_MIN, DUTY_TTL_MAX};
 use futures_util::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
 
-use self::shard::Grants;
 pub use self::shard::Shard;
+use self::shard::ShardGrants;
 use self::waiting::WaitingShards;
-use super::balancer::Catalog;
+use super::balancer::SeatCatalog;
 use super::{Coordination, Error};
 use crate::lease::GroupTerms;
 use crate::slots::buckets::Buckets;
 use crate::store::Store;
-use crate::store::nats::Nats;
+use crate::store::nats::NatsStore;
 use crate::tasks;
 
 /// How long the record of a shard lasts while its process renews only once. It is at least four TTLs, and at most three hours.
@@ -37,7 +37,7 @@ const BOUND_TTL: Duration = Duration::from_secs(15 * 60);
 
 /// The settings with which a process joins a group. Await it to join. See [`Coordination::shards`].
 #[must_use = "await it to join the group"]
-pub struct JoinShards<S: Store = Buckets<Nats>> {
+pub struct JoinShards<S: Store = Buckets<NatsStore>> {
     coordination: Coordination<S>,
     group: String,
     names: BTreeSet<String>,
@@ -84,13 +84,13 @@ impl<S: Store> JoinShards<S> {
         }
         // A TTL is a whole number of milliseconds.
         let ttl = self.ttl - Duration::from_nanos(u64::from(self.ttl.subsec_nanos() % 1_000_000));
-        let seat_ttl = BOUND_TTL.max(Ages::FACTOR_MIN * ttl).min(DUTY_TTL_MAX);
-        let ages = Ages::new(ttl, seat_ttl).filter(|_| self.renews_once);
+        let seat_ttl = BOUND_TTL.max(BucketAges::FACTOR_MIN * ttl).min(DUTY_TTL_MAX);
+        let ages = BucketAges::new(ttl, seat_ttl).filter(|_| self.renews_once);
         let terms = GroupTerms { prefix: KeyPrefix::group(&self.group)?, ttl, ages };
         let group = self.coordination.open_group(&self.group, terms)?;
         let waiting = Arc::new(WaitingShards::default());
         let (has_granted, granted) = watch::channel(());
-        let grants = Grants { env: group.env().clone(), waiting: waiting.clone(), has_granted };
+        let grants = ShardGrants { env: group.env().clone(), waiting: waiting.clone(), has_granted };
         let (has_left, left) = oneshot::channel::<()>();
         let member = member::run(self.group, group, names.subscribe(), grants);
         // The member outlives a dropped handle until its shards are given back, and keeps an embedded broker alive until then.
@@ -200,7 +200,7 @@ impl ShardNames {
     }
 }
 
-impl Catalog for ShardNames {
+impl SeatCatalog for ShardNames {
     /// Every shard that a live process names gets a holder, also while another process has a higher version.
     fn epoch(&self) -> Option<u64> {
         None

@@ -21,17 +21,17 @@ use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::lease::LeaseRequest;
-use coordproto::waiters::Notice;
+use coordproto::waiters::WaiterNotice;
 
-use self::line::Cue;
+use self::line::WakeReason;
 pub(super) use self::outage::Outage;
-use self::queue::Waiter;
+use self::queue::QueuedWaiter;
 pub(super) use self::queue::{Listening, Peers, Queues};
-pub use self::queued::Queued;
+pub use self::queued::QueuedLeases;
 use super::Coordination;
 use super::keeper::{Lease, ReservedName};
 use crate::env::{Env, Instant};
-use crate::lease::{Claim, ClaimMode, Handover, Lease as Handle, Leases, Refusal, Release};
+use crate::lease::{ClaimMode, HandoverResult, LeaseClaim, Leases, Refusal, ReleaseAnswer, Tenure};
 use crate::store::Store;
 
 /// The longest pause between two claims of the first waiter. No message announces an expiry, and any message may be
@@ -50,7 +50,6 @@ const ENDLESS_WAIT: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 
 /// The most requests that may wait in one process.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct WaitLimits {
     /// For one lease.
     pub of_one_lease: usize,
@@ -67,7 +66,6 @@ impl WaitLimits {
 
 /// Why a wait ended with neither a yes nor a no.
 #[derive(Debug, PartialEq)]
-#[non_exhaustive]
 pub enum WaitError {
     /// The process stops.
     Stopping,
@@ -99,21 +97,21 @@ struct WaitingRequest<'a, S: Store> {
 
 /// The fleet's first waiter, and its reason to claim now.
 struct FirstInLine<'a, 'queues> {
-    waiter: &'a Waiter<'queues>,
-    cue: Cue,
+    waiter: &'a QueuedWaiter<'queues>,
+    cue: WakeReason,
 }
 
 /// The answer to one claim. A task of this process gets the lease's name with its grant.
 struct ClaimAnswer<S: Store> {
-    claim: Claim,
+    claim: LeaseClaim,
     reserved: Option<ReservedName<S>>,
 }
 
 impl<S: Store> ClaimAnswer<S> {
     fn token(&self) -> Option<u64> {
         match &self.claim {
-            Claim::Held(lease) => Some(lease.epoch()),
-            Claim::Refused(_) => None,
+            LeaseClaim::Held(lease) => Some(lease.epoch()),
+            LeaseClaim::Refused(_) => None,
         }
     }
 }
@@ -136,7 +134,7 @@ impl<S: Store> Coordination<S> {
                 is_stopping: &|| false,
             };
             match wait.run().await {
-                Ok(ClaimAnswer { claim: Claim::Held(handle), reserved: Some(mut reserved) }) => {
+                Ok(ClaimAnswer { claim: LeaseClaim::Held(handle), reserved: Some(mut reserved) }) => {
                     reserved.listening = self.0.queues.held_here(terms.resource.name(), handle.epoch());
                     return Ok(self.keep(handle, terms.ttl, reserved));
                 }
@@ -190,7 +188,11 @@ impl<S: Store> WaitingRequest<'_, S> {
     }
 
     /// Waits until this request is its node's first, and claims whenever it is the fleet's first.
-    async fn advance_in_line(&self, mut waiter: Waiter<'_>, mut outage: Outage) -> Result<ClaimAnswer<S>, WaitError> {
+    async fn advance_in_line(
+        &self,
+        mut waiter: QueuedWaiter<'_>,
+        mut outage: Outage,
+    ) -> Result<ClaimAnswer<S>, WaitError> {
         let env = self.env();
         let mut owner_checked_at = env.now();
         let mut pause = self.queues().peers().allow(NEW_WAITER_PAUSE, 1);
@@ -241,7 +243,7 @@ impl<S: Store> WaitingRequest<'_, S> {
     }
 
     /// Pauses after an unknown answer, and lets other nodes go ahead until the store answers. A final error is returned.
-    async fn outlast(&self, error: Error, waiter: &Waiter<'_>, outage: &mut Outage) -> Result<(), Error> {
+    async fn outlast(&self, error: Error, waiter: &QueuedWaiter<'_>, outage: &mut Outage) -> Result<(), Error> {
         waiter.set_stalled(true);
         outage.pause(self.env(), self.terms.resource.name(), error).await
     }
@@ -267,7 +269,7 @@ impl<S: Store> WaitingRequest<'_, S> {
                     if let Some(FirstInLine { waiter, .. }) = first {
                         waiter.stay();
                     }
-                    return Ok(ClaimAnswer { claim: Claim::Refused(refusal), reserved });
+                    return Ok(ClaimAnswer { claim: LeaseClaim::Refused(refusal), reserved });
                 }
             }
         }
@@ -275,11 +277,11 @@ impl<S: Store> WaitingRequest<'_, S> {
             Some(FirstInLine { waiter, cue }) => self.claim_as_first(waiter, cue).await?,
             None => Box::pin(self.claim_outside_line()).await?,
         };
-        let reserved = reserved.filter(|_| matches!(claim, Claim::Held(_)));
+        let reserved = reserved.filter(|_| matches!(claim, LeaseClaim::Held(_)));
         Ok(ClaimAnswer { claim, reserved })
     }
 
-    async fn claim_outside_line(&self) -> Result<Claim, Error> {
+    async fn claim_outside_line(&self) -> Result<LeaseClaim, Error> {
         let leases = self.leases();
         let resource = &self.terms.resource;
         let known = leases.known_release(resource).map_or(0, |release| release.token);
@@ -290,32 +292,31 @@ impl<S: Store> WaitingRequest<'_, S> {
     }
 
     /// The claim of the fleet's first waiter. It tells the holder what became of an offer.
-    async fn claim_as_first(&self, waiter: &Waiter<'_>, cue: Cue) -> Result<Claim, Error> {
+    async fn claim_as_first(&self, waiter: &QueuedWaiter<'_>, cue: WakeReason) -> Result<LeaseClaim, Error> {
         let leases = self.leases();
         let resource = &self.terms.resource;
         let claim = match cue {
-            Cue::Offered(offer) => {
+            WakeReason::Offered(offer) => {
                 let answer = leases.claim_offered(self.terms, self.mode, offer).await?;
                 // Another waiter may have replaced the tenure, and then answers itself.
-                let has_rival =
-                    matches!(answer.claim, Claim::Refused(Refusal::Held { epoch, .. }) if epoch != Some(offer.token));
+                let has_rival = matches!(answer.claim, LeaseClaim::Refused(Refusal::Held { epoch, .. }) if epoch != Some(offer.token));
                 if answer.has_replaced {
-                    self.queues().tell_now(resource.name(), Notice::Replaced(offer.token));
+                    self.queues().tell_now(resource.name(), WaiterNotice::Replaced(offer.token));
                 } else if !has_rival {
-                    self.queues().tell_now(resource.name(), Notice::Declined(offer.token));
+                    self.queues().tell_now(resource.name(), WaiterNotice::Declined(offer.token));
                 }
                 answer.claim
             }
-            Cue::Released(Some(release)) => {
+            WakeReason::Released(Some(release)) => {
                 leases.expect_release(resource, release);
                 leases.claim_as(self.terms, self.mode).await?
             }
-            Cue::Released(None) | Cue::Due => {
+            WakeReason::Released(None) | WakeReason::Due => {
                 leases.expect_record(resource);
                 leases.claim_as(self.terms, self.mode).await?
             }
         };
-        if matches!(claim, Claim::Refused(_)) {
+        if matches!(claim, LeaseClaim::Refused(_)) {
             waiter.stay();
             leases.prepare_claim(self.terms);
         }
@@ -329,11 +330,11 @@ impl<S: Store> WaitingRequest<'_, S> {
 pub(super) async fn release<S: Store>(
     queues: &Queues,
     leases: &Leases<S>,
-    lease: &Handle,
+    lease: &Tenure,
     mut free_name: impl FnMut(),
-) -> Result<Release, Unknown> {
+) -> Result<ReleaseAnswer, Unknown> {
     let name = lease.resource().name();
-    let mut handover = Handover::Unknown;
+    let mut handover = HandoverResult::Unknown;
     let release = match queues.offer(name, lease.last_version()) {
         Some(offer) => {
             let offer = async {
@@ -348,14 +349,14 @@ pub(super) async fn release<S: Store>(
         }
         None => {
             if queues.listens_for(name) {
-                queues.tell(name, &Notice::Releasing(lease.epoch())).await;
+                queues.tell(name, &WaiterNotice::Releasing(lease.epoch())).await;
             }
             leases.release(lease).await?
         }
     };
     free_name();
-    if handover != Handover::Stored {
-        queues.tell(name, &Notice::Released(lease.epoch(), leases.known_release(lease.resource()))).await;
+    if handover != HandoverResult::Stored {
+        queues.tell(name, &WaiterNotice::Released(lease.epoch(), leases.known_release(lease.resource()))).await;
     }
     Ok(release)
 }

@@ -2,21 +2,21 @@
 //!
 //! A quorum confirms each result, which costs a write. At rest, most listings ask only the leader, and are never returned.
 //!
-//! Uses [`Follower`]. Tests: `tests/src/cases/coordination.rs`, `engine/tests/engine/watch.rs`.
+//! Uses [`ChangeFollower`]. Tests: `tests/src/cases/coordination.rs`, `engine/tests/engine/watch.rs`.
 
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Class, Resource};
+use coordproto::key::{KeyClass, Resource};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
 use super::Coordination;
 use crate::env::Instant;
-use crate::lease::{Follower, Interest, LeaseView};
+use crate::lease::{ChangeFollower, ChangeInterest, LeaseView};
 use crate::slots::buckets::Buckets;
-use crate::store::nats::Nats;
+use crate::store::nats::NatsStore;
 use crate::store::{ReadConsistency, Store};
 use crate::tasks::Task;
 
@@ -34,18 +34,18 @@ const LIST_PAUSE_PER_LEASE: Duration = Duration::from_micros(100);
 const FOLLOW_PAUSE: Duration = Duration::from_secs(5);
 
 /// Watches the leases of a class. It lists them after each change, and at least once a second.
-pub struct Watch<S: Store = Buckets<Nats>> {
+pub struct Watch<S: Store = Buckets<NatsStore>> {
     coordination: Coordination<S>,
-    class: Class,
+    class: KeyClass,
     /// The holders in the last result.
     seen: Option<Vec<(Resource, u64)>>,
     /// Their statuses.
     statuses: Vec<Option<Value>>,
     /// What the follower reports.
-    interest: Interest,
+    interest: ChangeInterest,
     /// The earliest and the latest start of the next listing.
     next: (Instant, Instant),
-    follower: AssertUnwindSafe<Option<Follower>>,
+    follower: AssertUnwindSafe<Option<ChangeFollower>>,
     follows_from: Instant,
     /// From this instant on, the next listing asks a quorum.
     quorum_due: Instant,
@@ -66,14 +66,14 @@ struct FinishedListing {
 }
 
 impl<S: Store> Watch<S> {
-    pub(super) fn new(coordination: Coordination<S>, class: Class) -> Watch<S> {
+    pub(super) fn new(coordination: Coordination<S>, class: KeyClass) -> Watch<S> {
         let now = coordination.0.env.now();
         Watch {
             coordination,
             class,
             seen: None,
             statuses: Vec::new(),
-            interest: Interest::Values,
+            interest: ChangeInterest::Values,
             next: (now, now),
             follower: AssertUnwindSafe(None),
             follows_from: now,
@@ -88,7 +88,7 @@ impl<S: Store> Watch<S> {
     /// # Errors
     /// Unknown. The next call lists again.
     pub async fn changed(&mut self) -> Result<Vec<LeaseView>, Unknown> {
-        self.next_listing(Interest::Values).await
+        self.next_listing(ChangeInterest::Values).await
     }
 
     /// As [`Watch::changed`], and also returns after a holder's [`describe`](crate::Lease::describe) or
@@ -97,14 +97,14 @@ impl<S: Store> Watch<S> {
     /// # Errors
     /// Unknown. The next call lists again.
     pub async fn updated(&mut self) -> Result<Vec<LeaseView>, Unknown> {
-        if self.interest != Interest::Statuses {
-            self.interest = Interest::Statuses;
+        if self.interest != ChangeInterest::Statuses {
+            self.interest = ChangeInterest::Statuses;
             *self.follower = None;
         }
-        self.next_listing(Interest::Statuses).await
+        self.next_listing(ChangeInterest::Statuses).await
     }
 
-    async fn next_listing(&mut self, interest: Interest) -> Result<Vec<LeaseView>, Unknown> {
+    async fn next_listing(&mut self, interest: ChangeInterest) -> Result<Vec<LeaseView>, Unknown> {
         loop {
             let FinishedListing { began, ended, is_by_quorum, leases } = self.list_when_due().await?;
             let now = self.coordination.0.env.now();
@@ -125,7 +125,7 @@ impl<S: Store> Watch<S> {
             self.next = (began + pause, due.unwrap_or(latest));
             let holders: Vec<(Resource, u64)> = listed.iter().map(|view| (view.resource.clone(), view.epoch)).collect();
             let statuses = listed.iter().map(|view| &view.meta);
-            let has_new_status = interest == Interest::Statuses && !statuses.clone().eq(&self.statuses);
+            let has_new_status = interest == ChangeInterest::Statuses && !statuses.clone().eq(&self.statuses);
             if !has_new_status && self.seen.as_ref() == Some(&holders) {
                 if was_routine && due == Some(latest) {
                     // The long pause limits what a busy class costs. At rest it would only delay the next change.

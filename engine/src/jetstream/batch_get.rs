@@ -1,7 +1,7 @@
 //! Reads many records in one request, with a batch of direct gets. Any replica of the stream may answer.
 //!
-//! The result is one replica's copy at one instant; [`coordproto::api::direct`] checks that it is complete. The replica may
-//! be stale: [`Snapshot::last_seq`] shows how far its copy had come.
+//! The result is one replica's copy at one instant; [`coordproto::jetstream::direct`] checks that it is complete. The replica may
+//! be stale: [`BatchSnapshot::last_seq`] shows how far its copy had come.
 //!
 //! A frozen member never answers. After a short silence, another attempt starts beside the first, and the first complete
 //! result counts. Every attempt has a reply subject of its own, so that the replies of two members never mix.
@@ -17,21 +17,21 @@ use async_nats::header::HeaderMap;
 use async_nats::{Message, Subject};
 use bytes::{Bytes, BytesMut};
 use coordproto::answer::{Cause, Unknown};
-use coordproto::api::Marker;
-use coordproto::api::direct::{Batch, End, MOST_RECORDS, Part};
-use coordproto::api::requests::{self, Verb};
+use coordproto::jetstream::RemovalMarker;
+use coordproto::jetstream::direct::{BatchPart, DirectBatch, DirectBatchEnd, MOST_RECORDS};
+use coordproto::jetstream::requests::{self, ApiVerb};
 use futures_util::FutureExt;
 use jiff::Timestamp;
 
 use super::connection::Jetstream;
-use super::counters::{Kind, add};
-use super::flow::Permit;
-use super::lame_duck::Held;
-use super::pending::{Event, Room};
-use super::reply_router::Waiting;
-use super::request::{Call, status, wire_len};
+use super::counters::{RequestKind, add};
+use super::flow::FlowPermit;
+use super::lame_duck::HeldRequests;
+use super::pending::{ReplyCapacity, RequestEvent};
+use super::reply_router::PendingRequest;
+use super::request::{OutgoingRequest, status, wire_len};
 use crate::env::Instant;
-use crate::meter::{Meter, Outstanding};
+use crate::meter::{CostMeter, MeteredRequest};
 
 const OP: &str = "batched read";
 
@@ -47,7 +47,7 @@ const PATIENCE: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BatchGet {
     /// The copy of one replica at one instant.
-    Snapshot(Snapshot),
+    Snapshot(BatchSnapshot),
     /// Too much for one reply. More than 1,024 subjects match, the records are too large, or the request itself is too
     /// large for the broker.
     TooMuch,
@@ -55,16 +55,16 @@ pub enum BatchGet {
 
 /// The records of one replica at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Snapshot {
+pub struct BatchSnapshot {
     /// Each record once, markers included, sorted by revision.
-    pub records: Vec<Record>,
+    pub records: Vec<StreamRecord>,
     /// The last stream sequence of the replica. `None` if nothing matches, because that reply does not contain it.
     pub last_seq: Option<u64>,
 }
 
 /// One record, from a batch or a scan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct StreamRecord {
     /// Its subject.
     pub subject: Subject,
     /// Its revision, which is the stream sequence.
@@ -74,7 +74,7 @@ pub struct Record {
     /// Its value; empty for a marker.
     pub value: Bytes,
     /// Set if the record is a marker of a deletion.
-    pub marker: Option<Marker>,
+    pub marker: Option<RemovalMarker>,
 }
 
 impl Jetstream {
@@ -82,7 +82,7 @@ impl Jetstream {
     /// are allowed. Each record is included once. Subjects without a record are left out. An empty `subjects` sends no
     /// request.
     ///
-    /// The replica may be stale, which is not an error here. See [`Snapshot::last_seq`].
+    /// The replica may be stale, which is not an error here. See [`BatchSnapshot::last_seq`].
     ///
     /// # Errors
     /// Unknown, and settled, at the deadline, with the reason of the last failure; or at once when the connection is lost.
@@ -93,14 +93,14 @@ impl Jetstream {
         by: Instant,
     ) -> Result<BatchGet, Unknown> {
         if subjects.is_empty() {
-            return Ok(BatchGet::Snapshot(Snapshot::default()));
+            return Ok(BatchGet::Snapshot(BatchSnapshot::default()));
         }
         let mut body = BytesMut::with_capacity(32 + subjects.iter().map(|s| s.as_ref().len() + 3).sum::<usize>());
         requests::last_of_each(&mut body, subjects);
         if body.len() > self.max_payload() {
             return Ok(BatchGet::TooMuch);
         }
-        Ok(self.batch(stream, Batch::of(stream), body.freeze(), Duration::ZERO, by).await?.0)
+        Ok(self.batch(stream, DirectBatch::of(stream), body.freeze(), Duration::ZERO, by).await?.0)
     }
 
     /// Reads up to `most` records after sequence `after` that match `filter`, from one replica at one instant. Also returns
@@ -112,9 +112,9 @@ impl Jetstream {
         (after, most): (u64, usize),
         work: Duration,
         by: Instant,
-    ) -> Result<(Vec<Record>, u64), Unknown> {
+    ) -> Result<(Vec<StreamRecord>, u64), Unknown> {
         let body = self.desk().carve(|into| requests::next_after(into, filter, after, most.clamp(1, MOST_RECORDS)));
-        match self.batch(stream, Batch::tail_of(stream), body, work, by).await? {
+        match self.batch(stream, DirectBatch::tail_of(stream), body, work, by).await? {
             (BatchGet::Snapshot(snapshot), pending) => Ok((snapshot.records, pending)),
             (BatchGet::TooMuch, _) => Err(Unknown::settled(OP, stream, Cause::Unavailable { code: 413, err_code: 0 })),
         }
@@ -123,28 +123,28 @@ impl Jetstream {
     async fn batch(
         &self,
         stream: &str,
-        empty: Batch<'_>,
+        empty: DirectBatch<'_>,
         payload: Bytes,
         work: Duration,
         by: Instant,
-    ) -> Result<Answer, Unknown> {
-        let call = Call {
-            kind: Kind::Direct,
+    ) -> Result<BatchAnswer, Unknown> {
+        let call = OutgoingRequest {
+            kind: RequestKind::Direct,
             op: OP,
             resource: stream,
-            subject: self.subject(OP, stream, |into| requests::stream_subject(into, Verb::DirectGet, stream))?,
+            subject: self.subject(OP, stream, |into| requests::stream_subject(into, ApiVerb::DirectGet, stream))?,
             headers: None,
             payload,
             by,
         };
-        let mut asking = Asking::begin(self, call, empty).await?;
+        let mut asking = BatchRequest::begin(self, call, empty).await?;
         let answer = loop {
             match poll_fn(|context| asking.poll(context)).await {
-                Step::Done(answer) => break answer,
-                Step::Idle => asking.hedge(work),
+                BatchStep::Done(answer) => break answer,
+                BatchStep::Idle => asking.hedge(work),
             }
         };
-        if let Ok((BatchGet::Snapshot(Snapshot { records, .. }), _)) = &answer
+        if let Ok((BatchGet::Snapshot(BatchSnapshot { records, .. }), _)) = &answer
             && let Some(last) = records.last()
         {
             self.learn(stream, |mark| mark.raise_read(last.revision, last.time));
@@ -154,43 +154,47 @@ impl Jetstream {
 }
 
 /// A result, and how many more records its replica had.
-type Answer = (BatchGet, u64);
+type BatchAnswer = (BatchGet, u64);
 
 /// The next step of a request.
-enum Step {
+enum BatchStep {
     /// The request has its result.
-    Done(Result<Answer, Unknown>),
+    Done(Result<BatchAnswer, Unknown>),
     /// Check whether another attempt is due.
     Idle,
 }
 
 /// A request and its attempts, the oldest first.
-struct Asking<'a> {
+struct BatchRequest<'a> {
     jetstream: &'a Jetstream,
-    call: Call<'a>,
+    call: OutgoingRequest<'a>,
     /// Every attempt starts with this batch.
-    empty: Batch<'a>,
-    meter: Outstanding,
-    permit: Permit<'a>,
+    empty: DirectBatch<'a>,
+    meter: MeteredRequest,
+    permit: FlowPermit<'a>,
     /// The last attempt runs the timer, even after it failed.
-    attempts: Vec<Attempt<'a>>,
+    attempts: Vec<BatchAttempt<'a>>,
     /// The time of the last reply or the last new attempt.
     heard: Instant,
     /// Why the last reply was not usable.
     doubt: Option<Cause>,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> BatchRequest<'a> {
     /// Sends the first attempt.
-    async fn begin(jetstream: &'a Jetstream, mut call: Call<'a>, empty: Batch<'a>) -> Result<Asking<'a>, Unknown> {
+    async fn begin(
+        jetstream: &'a Jetstream,
+        mut call: OutgoingRequest<'a>,
+        empty: DirectBatch<'a>,
+    ) -> Result<BatchRequest<'a>, Unknown> {
         let permit = jetstream.permit(&call).await?;
         let (first, reply) = loop {
-            let attempt = Attempt::begin(jetstream, &call, empty.clone());
-            if !jetstream.desk().moves.holds(Held::Requests) {
+            let attempt = BatchAttempt::begin(jetstream, &call, empty.clone());
+            if !jetstream.desk().moves.holds(HeldRequests::Requests) {
                 break attempt;
             }
             drop(attempt);
-            jetstream.released(Held::Requests, call.by).await.map_err(|cause| call.unsent(cause))?;
+            jetstream.released(HeldRequests::Requests, call.by).await.map_err(|cause| call.unsent(cause))?;
         };
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !jetstream.connected() {
@@ -199,10 +203,10 @@ impl<'a> Asking<'a> {
         let bytes = wire_len(&call.subject, None, &call.payload) + reply.len();
         let message = call.message(reply);
         jetstream.hand_over(&call, &first.waiting, message).await?;
-        let meter = Meter::request();
+        let meter = CostMeter::request();
         jetstream.desk().counters.request(call.kind);
         let heard = jetstream.env().now();
-        let asking = Asking { permit, jetstream, call, empty, meter, attempts: vec![first], heard, doubt: None };
+        let asking = BatchRequest { permit, jetstream, call, empty, meter, attempts: vec![first], heard, doubt: None };
         asking.sent(bytes);
         asking.attempts[0].waiting.turn().await;
         Ok(asking)
@@ -243,7 +247,7 @@ impl<'a> Asking<'a> {
         if !self.jetstream.take_resend(self.call.stream()) {
             return false;
         }
-        let (attempt, reply) = Attempt::begin(self.jetstream, &self.call, self.empty.clone());
+        let (attempt, reply) = BatchAttempt::begin(self.jetstream, &self.call, self.empty.clone());
         let bytes = wire_len(&self.call.subject, None, &self.call.payload) + reply.len();
         let message = self.call.message(reply);
         if !self.jetstream.connected()
@@ -264,7 +268,7 @@ impl<'a> Asking<'a> {
     }
 
     /// Processes the replies of every attempt. One complete result is enough.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Step> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<BatchStep> {
         let mut heard = false;
         let mut quiet = false;
         let mut expired = false;
@@ -272,20 +276,20 @@ impl<'a> Asking<'a> {
         for n in 0..self.attempts.len() {
             while let Poll::Ready(event) = self.attempts[n].waiting.poll(context) {
                 match event {
-                    Event::Reply(message) => {
+                    RequestEvent::Reply(message) => {
                         if let Some(many) = self.take(n, message) {
                             self.jetstream.record_reply(self.call.stream(), self.attempts[n].began);
-                            return Poll::Ready(Step::Done(Ok((many, self.attempts[n].batch.pending()))));
+                            return Poll::Ready(BatchStep::Done(Ok((many, self.attempts[n].batch.pending()))));
                         }
                         heard = true;
                         continue;
                     }
-                    Event::Resend => {
+                    RequestEvent::Resend => {
                         quiet = true;
                         continue;
                     }
-                    Event::Expired => expired = true,
-                    Event::Failed => lost = true,
+                    RequestEvent::Expired => expired = true,
+                    RequestEvent::Failed => lost = true,
                 }
                 break;
             }
@@ -294,15 +298,15 @@ impl<'a> Asking<'a> {
             self.heard = self.jetstream.env().now();
         }
         if lost {
-            Poll::Ready(Step::Done(Err(self.call.unanswered(Cause::Disconnected))))
+            Poll::Ready(BatchStep::Done(Err(self.call.unanswered(Cause::Disconnected))))
         } else if expired {
             let cause = self.doubt.take().unwrap_or_else(|| {
                 add(&self.jetstream.desk().counters.timeouts, 1);
                 Cause::Timeout
             });
-            Poll::Ready(Step::Done(Err(self.call.unanswered(cause))))
+            Poll::Ready(BatchStep::Done(Err(self.call.unanswered(cause))))
         } else if quiet {
-            Poll::Ready(Step::Idle)
+            Poll::Ready(BatchStep::Idle)
         } else {
             Poll::Pending
         }
@@ -332,28 +336,32 @@ impl<'a> Asking<'a> {
 }
 
 /// One attempt: one request, answered by one member.
-struct Attempt<'a> {
-    waiting: Waiting<'a>,
+struct BatchAttempt<'a> {
+    waiting: PendingRequest<'a>,
     began: Instant,
-    batch: Batch<'a>,
-    records: Vec<Record>,
+    batch: DirectBatch<'a>,
+    records: Vec<StreamRecord>,
     /// A reply was invalid. Ignore the rest.
     failed: bool,
 }
 
-impl<'a> Attempt<'a> {
-    fn begin(jetstream: &'a Jetstream, call: &Call<'a>, batch: Batch<'a>) -> (Attempt<'a>, Subject) {
+impl<'a> BatchAttempt<'a> {
+    fn begin(
+        jetstream: &'a Jetstream,
+        call: &OutgoingRequest<'a>,
+        batch: DirectBatch<'a>,
+    ) -> (BatchAttempt<'a>, Subject) {
         let began = jetstream.env().now();
         let next = began + jetstream.distance().allow(HEDGE, 1) + jetstream.env().jitter(HEDGE);
-        let (waiting, reply) = jetstream.desk().wait(call.by, Some(next), Room::Batch);
-        (Attempt { waiting, began, batch, records: Vec::new(), failed: false }, reply)
+        let (waiting, reply) = jetstream.desk().wait(call.by, Some(next), ReplyCapacity::Batch);
+        (BatchAttempt { waiting, began, batch, records: Vec::new(), failed: false }, reply)
     }
 
     /// Processes the next message of the batch.
     fn take(&mut self, message: Message) -> Result<Option<BatchGet>, Cause> {
         let headers = message.headers.as_ref().into_iter().flat_map(pairs);
         match self.batch.take(status(&message), message.description.as_deref(), headers)? {
-            Part::Record(found) => {
+            BatchPart::Record(found) => {
                 if self.records.is_empty() {
                     self.records.reserve_exact(MOST_RECORDS.min(found.pending as usize + 1));
                 }
@@ -361,12 +369,12 @@ impl<'a> Attempt<'a> {
                 let time = found.time;
                 let marker = found.marker;
                 let subject = Subject::from(found.subject);
-                self.records.push(Record { subject, revision, time, value: message.payload, marker });
+                self.records.push(StreamRecord { subject, revision, time, value: message.payload, marker });
                 Ok(None)
             }
-            Part::End(End::TooMuch) => Ok(Some(BatchGet::TooMuch)),
-            Part::End(End::Whole { last_seq }) => {
-                Ok(Some(BatchGet::Snapshot(Snapshot { records: std::mem::take(&mut self.records), last_seq })))
+            BatchPart::End(DirectBatchEnd::TooMuch) => Ok(Some(BatchGet::TooMuch)),
+            BatchPart::End(DirectBatchEnd::Whole { last_seq }) => {
+                Ok(Some(BatchGet::Snapshot(BatchSnapshot { records: std::mem::take(&mut self.records), last_seq })))
             }
         }
     }

@@ -12,21 +12,21 @@ use std::time::Duration;
 use async_nats::connection::State;
 use async_nats::rustls::{self, AlertDescription};
 use async_nats::{Client, ClientError, ConnectErrorKind, ConnectOptions, Event, ServerAddr};
-use coordproto::api::verdict::StreamWatermark;
+use coordproto::jetstream::verdict::StreamWatermark;
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::counters::Stats;
-use super::flow::{Flow, PUBLISHES, REQUESTS};
-use super::lame_duck::{Held, Mover};
-use super::reply_router::{Link, ReplyRouter};
+use super::counters::ConnectionStats;
+use super::flow::{FlowControl, PUBLISHES, REQUESTS};
+use super::lame_duck::{ConnectionMover, HeldRequests};
+use super::reply_router::{LinkState, ReplyRouter};
 use super::resend::ResendLimit;
-use super::roaming::Roaming;
-use super::traffic::{Tally, Traffic};
+use super::roaming::RoamingServers;
+use super::traffic::{BucketTraffic, TrafficCounters};
 use crate::bursts::Bursts;
-use crate::clocks::Clocks;
-use crate::distance::Distance;
+use crate::clocks::MemberClocks;
+use crate::distance::BrokerDistance;
 use crate::env::{Env, Instant};
 use crate::tasks::{self, Task};
 
@@ -43,7 +43,7 @@ const ATTEMPT: Duration = Duration::from_secs(2);
 
 /// The settings of a connection.
 #[derive(Clone, Debug)]
-pub struct Options {
+pub struct ConnectionOptions {
     /// The client's name, as the server's monitoring shows it.
     pub name: String,
     /// The deadline of requests whose caller sets none.
@@ -52,16 +52,20 @@ pub struct Options {
     pub connect_within: Duration,
 }
 
-impl Options {
+impl ConnectionOptions {
     /// The defaults: 5 s for a request, 10 s to connect.
-    pub fn named(name: impl Into<String>) -> Options {
-        Options { name: name.into(), request_timeout: Duration::from_secs(5), connect_within: Duration::from_secs(10) }
+    pub fn named(name: impl Into<String>) -> ConnectionOptions {
+        ConnectionOptions {
+            name: name.into(),
+            request_timeout: Duration::from_secs(5),
+            connect_within: Duration::from_secs(10),
+        }
     }
 }
 
 /// The connected broker, as it describes itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Server {
+pub struct ServerInfo {
     /// Its version.
     pub version: String,
     /// The cluster it belongs to, if any.
@@ -103,17 +107,17 @@ pub enum ConnectError {
 
 /// One connection to the broker. Clones share it, and it ends with the last clone.
 #[derive(Clone)]
-pub struct Jetstream(Arc<Inner>);
+pub struct Jetstream(Arc<JetstreamInner>);
 
-struct Inner {
+struct JetstreamInner {
     env: Env,
     client: Client,
     /// `$JS.<domain>.API.`, if the streams are in a domain.
     domain_api: Option<Box<str>>,
     bursts: Bursts,
-    clocks: Clocks,
+    clocks: MemberClocks,
     desk: Arc<ReplyRouter>,
-    flow: Flow,
+    flow: FlowControl,
     resend_limit: Mutex<ResendLimit>,
     request_timeout: Duration,
     /// The highest known sequence of each stream.
@@ -140,7 +144,7 @@ impl Jetstream {
         env: Env,
         urls: &[String],
         base: ConnectOptions,
-        options: Options,
+        options: ConnectionOptions,
     ) -> Result<Jetstream, ConnectError> {
         Jetstream::connect_in(None, env, urls, base, options).await
     }
@@ -154,19 +158,19 @@ impl Jetstream {
         env: Env,
         urls: &[String],
         base: ConnectOptions,
-        options: Options,
+        options: ConnectionOptions,
     ) -> Result<Jetstream, ConnectError> {
         Jetstream::open(None, domain, env, urls, base, options).await
     }
 
     /// With `roaming`, the connection tries the servers in turn, and also leaves one through which no leader answers.
     pub(crate) async fn open(
-        roaming: Option<Roaming>,
+        roaming: Option<RoamingServers>,
         domain: Option<&str>,
         env: Env,
         urls: &[String],
         base: ConnectOptions,
-        options: Options,
+        options: ConnectionOptions,
     ) -> Result<Jetstream, ConnectError> {
         let addresses = urls
             .iter()
@@ -209,15 +213,15 @@ impl Jetstream {
         })?;
         let reader = desk.clone();
         let wheel = desk.clone();
-        let mover = Mover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain };
-        let flow = Flow::new(env.clone());
-        Ok(Jetstream(Arc::new(Inner {
+        let mover = ConnectionMover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain };
+        let flow = FlowControl::new(env.clone());
+        Ok(Jetstream(Arc::new(JetstreamInner {
             _roamer: roaming
                 .map(|roaming| tasks::spawn(roaming.run(env.clone(), client.clone(), addresses, flow.stalled.clone()))),
             domain_api: domain.map(|domain| format!("$JS.{domain}.API.").into()),
             bursts: Bursts::on_wall_clock(env.clone()),
             flow,
-            clocks: Clocks::default(),
+            clocks: MemberClocks::default(),
             env,
             client,
             desk,
@@ -244,7 +248,7 @@ impl Jetstream {
     }
 
     /// The connection's state as it changes.
-    pub fn link(&self) -> watch::Receiver<Link> {
+    pub fn link(&self) -> watch::Receiver<LinkState> {
         self.0.desk.link.subscribe()
     }
 
@@ -267,16 +271,16 @@ impl Jetstream {
     }
 
     /// The counters of this connection.
-    pub fn stats(&self) -> Stats {
+    pub fn stats(&self) -> ConnectionStats {
         self.0.desk.counters.snapshot(self.0.desk.waiting())
     }
 
     /// The requests and bytes of this connection by bucket and kind, in no order.
-    pub fn traffic(&self) -> Vec<Traffic> {
+    pub fn traffic(&self) -> Vec<BucketTraffic> {
         self.0.flow.traffic()
     }
 
-    pub(crate) fn tally(&self, bucket: &str) -> Arc<Tally> {
+    pub(crate) fn tally(&self, bucket: &str) -> Arc<TrafficCounters> {
         self.0.flow.tally(bucket)
     }
 
@@ -286,9 +290,9 @@ impl Jetstream {
     }
 
     /// The connected broker, as it describes itself.
-    pub fn server(&self) -> Server {
+    pub fn server(&self) -> ServerInfo {
         let info = self.0.client.server_info();
-        Server { version: info.version, cluster: info.cluster, has_jetstream: info.jetstream }
+        ServerInfo { version: info.version, cluster: info.cluster, has_jetstream: info.jetstream }
     }
 
     /// The clock and randomness of this connection.
@@ -301,11 +305,11 @@ impl Jetstream {
         &self.0.bursts
     }
 
-    pub(crate) fn distance(&self) -> &Distance {
+    pub(crate) fn distance(&self) -> &BrokerDistance {
         &self.0.flow.distance
     }
 
-    pub(crate) fn clocks(&self) -> &Clocks {
+    pub(crate) fn clocks(&self) -> &MemberClocks {
         &self.0.clocks
     }
 
@@ -326,7 +330,7 @@ impl Jetstream {
         &self.0.desk
     }
 
-    pub(super) fn flow(&self) -> &Flow {
+    pub(super) fn flow(&self) -> &FlowControl {
         &self.0.flow
     }
 
@@ -422,7 +426,7 @@ fn dial_delays(
             return Duration::MAX;
         }
         // During a move, requests wait for the connection.
-        let is_move = desk.get().is_some_and(|desk| desk.moves.holds(Held::Requests));
+        let is_move = desk.get().is_some_and(|desk| desk.moves.holds(HeldRequests::Requests));
         env.jitter(if is_move { MOVE_SPREAD } else { SPREAD })
     }
 }
@@ -431,7 +435,7 @@ async fn first_connection(
     env: &Env,
     addresses: &[ServerAddr],
     base: ConnectOptions,
-    options: &Options,
+    options: &ConnectionOptions,
     urls: &[String],
     mut refusals_left: usize,
 ) -> Result<Client, ConnectError> {
@@ -492,7 +496,7 @@ fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
             desk.connected();
         }
         Event::Disconnected => {
-            if !desk.moves.holds(Held::Requests) {
+            if !desk.moves.holds(HeldRequests::Requests) {
                 tracing::warn!(client, "broker_disconnected");
             }
             desk.lost();

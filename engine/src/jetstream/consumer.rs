@@ -8,13 +8,13 @@ use async_nats::header::NATS_LAST_CONSUMER;
 use async_nats::{Message, Subject};
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::api::requests::{self, ConsumerConfig, DeliverPolicy, PASS_HEARTBEAT};
-use coordproto::api::verdict;
+use coordproto::jetstream::requests::{self, ConsumerConfig, DeliverPolicy, PASS_HEARTBEAT};
+use coordproto::jetstream::verdict;
 
 use super::connection::Jetstream;
-use super::counters::Kind;
-use super::deliveries::{Deliveries, Delivery, ORPHAN};
-use super::request::{Call, status};
+use super::counters::RequestKind;
+use super::deliveries::{ConsumerDelivery, ConsumerSubscription, ORPHAN};
+use super::request::{OutgoingRequest, status};
 use crate::env::Instant;
 
 /// After this silence, a scan has lost its consumer.
@@ -35,8 +35,8 @@ impl Jetstream {
     pub async fn create_consumer(&self, stream: &str, config: &ConsumerConfig, by: Instant) -> Result<u64, Unknown> {
         const OP: &str = "create consumer";
         let filter = (!config.filter_subject.is_empty()).then_some(&*config.filter_subject);
-        let call = Call {
-            kind: Kind::ConsumerCreate,
+        let call = OutgoingRequest {
+            kind: RequestKind::ConsumerCreate,
             op: OP,
             resource: stream,
             subject: self.subject(OP, stream, |into| {
@@ -56,8 +56,8 @@ impl Jetstream {
     /// Unknown if there is no reply from a leader.
     pub async fn delete_consumer(&self, stream: &str, consumer: &str, by: Instant) -> Result<bool, Unknown> {
         const OP: &str = "delete consumer";
-        let call = Call {
-            kind: Kind::ConsumerDelete,
+        let call = OutgoingRequest {
+            kind: RequestKind::ConsumerDelete,
             op: OP,
             resource: stream,
             subject: self.subject(OP, stream, |into| requests::consumer_delete_subject(into, stream, consumer))?,
@@ -73,8 +73,14 @@ impl Jetstream {
     ///
     /// # Errors
     /// As [`Jetstream::create_consumer`]. No consumer is left behind.
-    pub async fn pass(&self, stream: &str, filter: &str, values: Values, by: Instant) -> Result<KeyScan, Unknown> {
-        let adapt = |config| ConsumerConfig { headers_only: values == Values::Without, ..config };
+    pub async fn pass(
+        &self,
+        stream: &str,
+        filter: &str,
+        values: ScanValues,
+        by: Instant,
+    ) -> Result<ConsumerScan, Unknown> {
+        let adapt = |config| ConsumerConfig { headers_only: values == ScanValues::Without, ..config };
         self.start_scan(stream, filter, adapt, Duration::ZERO, by).await
     }
 
@@ -85,7 +91,7 @@ impl Jetstream {
         after: u64,
         counting_time: Duration,
         by: Instant,
-    ) -> Result<KeyScan, Unknown> {
+    ) -> Result<ConsumerScan, Unknown> {
         let adapt = |config| ConsumerConfig {
             deliver_policy: DeliverPolicy::ByStartSequence,
             opt_start_seq: Some(after.saturating_add(1)),
@@ -101,7 +107,7 @@ impl Jetstream {
         adapt: impl Fn(ConsumerConfig) -> ConsumerConfig + Copy,
         counting_time: Duration,
         by: Instant,
-    ) -> Result<KeyScan, Unknown> {
+    ) -> Result<ConsumerScan, Unknown> {
         loop {
             let attempt_by = by.min(self.env().now() + self.distance().allow(OPENING, 4) + counting_time);
             match self.try_start_scan(stream, filter, adapt, attempt_by).await {
@@ -118,35 +124,35 @@ impl Jetstream {
         filter: &str,
         adapt: impl Fn(ConsumerConfig) -> ConsumerConfig,
         by: Instant,
-    ) -> Result<KeyScan, Unknown> {
-        let deliveries = Deliveries::subscribe(self, "pass", stream, filter, by).await?;
+    ) -> Result<ConsumerScan, Unknown> {
+        let deliveries = ConsumerSubscription::subscribe(self, "pass", stream, filter, by).await?;
         let name = deliveries.consumer().to_owned();
         let config = adapt(ConsumerConfig::pass(name, deliveries.inbox().to_owned(), filter, ORPHAN));
         let to_deliver = self.create_consumer(stream, &config, by).await?;
-        Ok(KeyScan { deliveries, to_deliver })
+        Ok(ConsumerScan { deliveries, to_deliver })
     }
 }
 
 /// Whether a scan delivers values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Values {
+pub enum ScanValues {
     /// Deliver values.
     With,
     /// Leave the values empty. Markers can still be recognised.
     Without,
 }
 
-/// A scan of a stream's records. It delivers in order and without gaps, or fails. [`Delivery::pending`] says how much is
+/// A scan of a stream's records. It delivers in order and without gaps, or fails. [`ConsumerDelivery::pending`] says how much is
 /// left. The scan answers heartbeats and flow control itself.
 ///
-/// Call [`KeyScan::end`] to delete the consumer. Otherwise a background task does, and the broker deletes an unused
+/// Call [`ConsumerScan::end`] to delete the consumer. Otherwise a background task does, and the broker deletes an unused
 /// consumer after a few seconds.
-pub struct KeyScan {
-    deliveries: Deliveries,
+pub struct ConsumerScan {
+    deliveries: ConsumerSubscription,
     to_deliver: u64,
 }
 
-impl KeyScan {
+impl ConsumerScan {
     /// How many records there were at the start of the scan.
     pub fn to_deliver(&self) -> u64 {
         self.to_deliver
@@ -157,7 +163,7 @@ impl KeyScan {
     /// # Errors
     /// Unknown at the deadline, when the consumer is silent, when the connection was lost, or when a delivery is missing.
     /// The scan can continue only after a deadline.
-    pub async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+    pub async fn next(&mut self, by: Instant) -> Result<ConsumerDelivery, Unknown> {
         loop {
             let message = self.deliveries.message(SILENCE, by).await?;
             match status(&message) {

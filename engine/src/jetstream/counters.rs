@@ -1,12 +1,12 @@
 //! Counts the requests of one connection and their results.
 //!
-//! Counters only grow. Subtract two [`Stats`] to get what happened between them. Tests: in this file.
+//! Counters only grow. Subtract two [`ConnectionStats`] to get what happened between them. Tests: in this file.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The kind of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RequestKind {
     /// A message to a stream.
     Publish,
     /// A record from its stream's leader.
@@ -35,26 +35,26 @@ pub enum Kind {
     Message,
 }
 
-/// Every kind, in the order of [`Stats::requests`].
-pub const KINDS: [Kind; 13] = [
-    Kind::Publish,
-    Kind::LeaderRead,
-    Kind::Direct,
-    Kind::Info,
-    Kind::Index,
-    Kind::Purge,
-    Kind::StreamCreate,
-    Kind::StreamUpdate,
-    Kind::StreamDelete,
-    Kind::ConsumerCreate,
-    Kind::ConsumerDelete,
-    Kind::ConsumerNext,
-    Kind::Message,
+/// Every kind, in the order of [`ConnectionStats::requests`].
+pub const KINDS: [RequestKind; 13] = [
+    RequestKind::Publish,
+    RequestKind::LeaderRead,
+    RequestKind::Direct,
+    RequestKind::Info,
+    RequestKind::Index,
+    RequestKind::Purge,
+    RequestKind::StreamCreate,
+    RequestKind::StreamUpdate,
+    RequestKind::StreamDelete,
+    RequestKind::ConsumerCreate,
+    RequestKind::ConsumerDelete,
+    RequestKind::ConsumerNext,
+    RequestKind::Message,
 ];
 
 /// The counters.
 #[derive(Debug, Default)]
-pub(super) struct Counters {
+pub(super) struct ConnectionCounters {
     requests: [AtomicU64; KINDS.len()],
     pub(super) resends: AtomicU64,
     pub(super) bytes_out: AtomicU64,
@@ -65,14 +65,14 @@ pub(super) struct Counters {
     pub(super) deliveries: AtomicU64,
 }
 
-impl Counters {
-    pub(super) fn request(&self, kind: Kind) {
+impl ConnectionCounters {
+    pub(super) fn request(&self, kind: RequestKind) {
         add(&self.requests[kind as usize], 1);
     }
 
-    pub(super) fn snapshot(&self, in_flight: usize) -> Stats {
+    pub(super) fn snapshot(&self, in_flight: usize) -> ConnectionStats {
         let of = |counter: &AtomicU64| counter.load(Relaxed);
-        Stats {
+        ConnectionStats {
             requests: std::array::from_fn(|n| of(&self.requests[n])),
             resends: of(&self.resends),
             bytes_out: of(&self.bytes_out),
@@ -92,7 +92,7 @@ pub(super) fn add(counter: &AtomicU64, by: usize) {
 
 /// The counters at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stats {
+pub struct ConnectionStats {
     /// Requests sent, by kind, without re-sends; ordered as [`KINDS`].
     pub requests: [u64; KINDS.len()],
     /// Reads that were sent again after no reply, or an unusable one.
@@ -113,9 +113,9 @@ pub struct Stats {
     pub in_flight: usize,
 }
 
-impl Stats {
+impl ConnectionStats {
     /// Requests of one kind.
-    pub fn of(&self, kind: Kind) -> u64 {
+    pub fn of(&self, kind: RequestKind) -> u64 {
         self.requests[kind as usize]
     }
 
@@ -126,8 +126,8 @@ impl Stats {
 
     /// The difference to `earlier`. `in_flight` keeps its current value.
     #[must_use]
-    pub fn since(&self, earlier: &Stats) -> Stats {
-        Stats {
+    pub fn since(&self, earlier: &ConnectionStats) -> ConnectionStats {
+        ConnectionStats {
             requests: std::array::from_fn(|n| self.requests[n] - earlier.requests[n]),
             resends: self.resends - earlier.resends,
             bytes_out: self.bytes_out - earlier.bytes_out,
@@ -147,14 +147,14 @@ mod tests {
 
     #[test]
     fn a_difference_is_what_happened_between() {
-        let counters = Counters::default();
-        counters.request(Kind::Publish);
+        let counters = ConnectionCounters::default();
+        counters.request(RequestKind::Publish);
         let before = counters.snapshot(3);
-        counters.request(Kind::Publish);
-        counters.request(Kind::LeaderRead);
+        counters.request(RequestKind::Publish);
+        counters.request(RequestKind::LeaderRead);
         add(&counters.bytes_out, 40);
         let between = counters.snapshot(1).since(&before);
-        assert_eq!((between.of(Kind::Publish), between.of(Kind::LeaderRead), between.total()), (1, 1, 2));
+        assert_eq!((between.of(RequestKind::Publish), between.of(RequestKind::LeaderRead), between.total()), (1, 1, 2));
         assert_eq!((between.bytes_out, between.in_flight), (40, 1));
     }
 

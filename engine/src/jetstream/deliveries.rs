@@ -8,20 +8,20 @@ use std::time::Duration;
 use async_nats::header::HeaderMap;
 use async_nats::{Message, Subscriber};
 use coordproto::answer::{Cause, Unknown};
-use coordproto::api::Garbage;
-use coordproto::api::message::{self, Coordinates, KV_OPERATION, MARKER_REASON, Marker};
+use coordproto::jetstream::UnreadableReply;
+use coordproto::jetstream::message::{self, DeliveryCoordinates, KV_OPERATION, MARKER_REASON, RemovalMarker};
 use futures_util::StreamExt;
 use tokio::sync::watch;
 
-use super::batch_get::Record;
+use super::batch_get::StreamRecord;
 use super::connection::Jetstream;
-use super::counters::{Kind, add};
+use super::counters::{RequestKind, add};
 use super::lame_duck::OpenScan;
-use super::reply_router::Link;
+use super::reply_router::LinkState;
 use super::request::bucket_of;
-use super::traffic::Tally;
+use super::traffic::TrafficCounters;
 use crate::env::Instant;
-use crate::meter::Meter;
+use crate::meter::CostMeter;
 
 /// How long the broker keeps a consumer without a subscriber.
 pub(super) const ORPHAN: Duration = Duration::from_secs(5);
@@ -32,18 +32,18 @@ const DELETE_WITHIN: Duration = Duration::from_secs(1);
 
 /// A record that a consumer delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delivery {
+pub struct ConsumerDelivery {
     /// The record.
-    pub record: Record,
+    pub record: StreamRecord,
     /// How many messages the consumer expected after this one. While records are rewritten, it can be 0 too early.
     pub pending: u64,
 }
 
 /// A subscription and its consumer.
 ///
-/// Call [`Deliveries::end`] to delete the consumer. Otherwise a background task does, and the broker deletes an unused
+/// Call [`ConsumerSubscription::end`] to delete the consumer. Otherwise a background task does, and the broker deletes an unused
 /// consumer after a few seconds.
-pub(super) struct Deliveries {
+pub(super) struct ConsumerSubscription {
     jetstream: Jetstream,
     op: &'static str,
     stream: Box<str>,
@@ -51,18 +51,18 @@ pub(super) struct Deliveries {
     /// The subject of the subscription. Its last token is the consumer's name.
     inbox: String,
     subscriber: Subscriber,
-    link: watch::Receiver<Link>,
+    link: watch::Receiver<LinkState>,
     losses: u64,
     /// The time of the last message.
     pub(super) heard: Instant,
     /// The sequence number of the last delivery.
     pub(super) delivered: u64,
-    pub(super) tally: Arc<Tally>,
+    pub(super) tally: Arc<TrafficCounters>,
     ended: bool,
     _open: OpenScan,
 }
 
-impl Deliveries {
+impl ConsumerSubscription {
     /// Subscribes. Call this before creating the consumer, which delivers only to an existing subscription.
     pub(super) async fn subscribe(
         jetstream: &Jetstream,
@@ -70,14 +70,14 @@ impl Deliveries {
         stream: &str,
         filter: &str,
         by: Instant,
-    ) -> Result<Deliveries, Unknown> {
+    ) -> Result<ConsumerSubscription, Unknown> {
         let open = jetstream.open_scan(by).await.map_err(|cause| Unknown::settled(op, filter, cause))?;
         let link = jetstream.link();
         let inbox = jetstream.client().new_inbox();
         let subscribed = jetstream.client().subscribe(inbox.clone()).await;
         let subscriber = subscribed.map_err(|_| Unknown::settled("create consumer", stream, Cause::Disconnected))?;
         let losses = link.borrow().losses;
-        Ok(Deliveries {
+        Ok(ConsumerSubscription {
             jetstream: jetstream.clone(),
             op,
             stream: stream.into(),
@@ -126,8 +126,8 @@ impl Deliveries {
         let message = heard.map_err(|cause| self.unknown(cause))?;
         self.heard = self.jetstream.env().now();
         add(&self.jetstream.desk().counters.bytes_in, message.length);
-        self.tally.received(Kind::ConsumerNext, message.length);
-        Meter::delivered(message.length);
+        self.tally.received(RequestKind::ConsumerNext, message.length);
+        CostMeter::delivered(message.length);
         Ok(message)
     }
 
@@ -143,23 +143,23 @@ impl Deliveries {
     ///
     /// # Errors
     /// Unknown if the message is not a delivery, or not the next one.
-    pub(super) fn take(&mut self, message: Message) -> Result<Delivery, Unknown> {
+    pub(super) fn take(&mut self, message: Message) -> Result<ConsumerDelivery, Unknown> {
         let reply = message.reply.as_deref().unwrap_or_default();
-        let at: Coordinates = message::coordinates(reply).map_err(|garbage| self.unknown(garbage.into()))?;
+        let at: DeliveryCoordinates = message::coordinates(reply).map_err(|garbage| self.unknown(garbage.into()))?;
         if at.consumer_seq != self.delivered + 1 {
             return Err(self.gap());
         }
         self.delivered = at.consumer_seq;
         add(&self.jetstream.desk().counters.deliveries, 1);
         self.jetstream.learn(&self.stream, |mark| mark.raise_read(at.stream_seq, at.time));
-        let record = Record {
+        let record = StreamRecord {
             subject: message.subject,
             revision: at.stream_seq,
             time: at.time,
             value: message.payload,
             marker: message.headers.as_ref().and_then(marker),
         };
-        Ok(Delivery { record, pending: at.pending })
+        Ok(ConsumerDelivery { record, pending: at.pending })
     }
 
     /// Deletes the subscription and the consumer.
@@ -176,7 +176,7 @@ impl Deliveries {
     }
 
     pub(super) fn gap(&self) -> Unknown {
-        self.unknown(Garbage("a delivery is missing").into())
+        self.unknown(UnreadableReply("a delivery is missing").into())
     }
 
     pub(super) fn unknown(&self, cause: Cause) -> Unknown {
@@ -184,7 +184,7 @@ impl Deliveries {
     }
 }
 
-impl Drop for Deliveries {
+impl Drop for ConsumerSubscription {
     fn drop(&mut self) {
         if self.ended {
             return;
@@ -202,6 +202,6 @@ impl Drop for Deliveries {
     }
 }
 
-fn marker(headers: &HeaderMap) -> Option<Marker> {
+fn marker(headers: &HeaderMap) -> Option<RemovalMarker> {
     [KV_OPERATION, MARKER_REASON].into_iter().find_map(|name| message::marker(name, headers.get(name)?.as_str()))
 }

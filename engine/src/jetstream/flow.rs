@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Cause;
-use coordproto::api::verdict::{Put, Refusal};
+use coordproto::jetstream::verdict::{PublishVerdict, WriteRefusal};
 use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use self::pressure::{FailureSeries, Leader, Pressure, STARVED};
-use super::counters::{KINDS, Kind};
+use self::pressure::{ConnectionPressure, FailureSeries, LeaderPressure, STARVED};
+use super::counters::{KINDS, RequestKind};
 use super::roaming::STALLED_AFTER;
-use super::traffic::{Tally, Traffic};
-use crate::distance::Distance;
+use super::traffic::{BucketTraffic, TrafficCounters};
+use crate::distance::BrokerDistance;
 use crate::env::{Env, Instant};
 use crate::priority::Priority;
 
@@ -39,33 +39,33 @@ const RESERVED_PART: usize = 8;
 const PRIORITIES: [Priority; 4] = [Priority::Renewal, Priority::Work, Priority::Claim, Priority::Listing];
 
 /// The flow control of one connection.
-pub(super) struct Flow {
+pub(super) struct FlowControl {
     env: Env,
-    streams: Mutex<HashMap<Box<str>, Arc<Stream>>>,
-    pressure: Mutex<Pressure>,
-    pub(super) distance: Distance,
+    streams: Mutex<HashMap<Box<str>, Arc<StreamFlow>>>,
+    pressure: Mutex<ConnectionPressure>,
+    pub(super) distance: BrokerDistance,
     /// Signals that all writes to a stream, or all reads, have failed for [`STALLED_AFTER`].
     pub(super) stalled: Arc<Notify>,
 }
 
-struct Stream {
-    tally: Arc<Tally>,
-    requests: Mutex<Lane>,
-    publishes: Mutex<Lane>,
-    leader: Mutex<Leader>,
+struct StreamFlow {
+    tally: Arc<TrafficCounters>,
+    requests: Mutex<PriorityLane>,
+    publishes: Mutex<PriorityLane>,
+    leader: Mutex<LeaderPressure>,
 }
 
-impl Stream {
-    fn lane(&self, kind: Kind) -> &Mutex<Lane> {
-        if matches!(kind, Kind::Publish | Kind::Message) { &self.publishes } else { &self.requests }
+impl StreamFlow {
+    fn lane(&self, kind: RequestKind) -> &Mutex<PriorityLane> {
+        if matches!(kind, RequestKind::Publish | RequestKind::Message) { &self.publishes } else { &self.requests }
     }
 }
 
 /// A place in a lane's queue.
-type Ticket = (Priority, u64);
+type QueueTicket = (Priority, u64);
 
 #[derive(Default)]
-struct Lane {
+struct PriorityLane {
     most: usize,
     /// What is in flight. The requests count by priority.
     requests: [usize; PRIORITIES.len()],
@@ -74,10 +74,10 @@ struct Lane {
     reply_bytes: [usize; KINDS.len()],
     tickets: u64,
     /// The waiting requests with their bytes. Dropping the sender wakes one.
-    queue: BTreeMap<Ticket, (usize, oneshot::Sender<()>)>,
+    queue: BTreeMap<QueueTicket, (usize, oneshot::Sender<()>)>,
 }
 
-impl Lane {
+impl PriorityLane {
     /// Counts a request as in flight if it fits. An empty lane takes any request.
     fn admit(&mut self, priority: Priority, bytes: usize, level: u32) -> bool {
         let halvings = match priority {
@@ -111,30 +111,31 @@ impl Lane {
         }
     }
 
-    fn is_first(&self, ticket: Ticket) -> bool {
+    fn is_first(&self, ticket: QueueTicket) -> bool {
         self.queue.first_key_value().is_none_or(|(first, _)| ticket <= *first)
     }
 }
 
-impl Flow {
-    pub(super) fn new(env: Env) -> Flow {
-        let distance = Distance::default();
-        Flow {
+impl FlowControl {
+    pub(super) fn new(env: Env) -> FlowControl {
+        let distance = BrokerDistance::default();
+        FlowControl {
             env,
             streams: Mutex::default(),
-            pressure: Pressure::at(distance.clone()).into(),
+            pressure: ConnectionPressure::at(distance.clone()).into(),
             distance,
             stalled: Arc::default(),
         }
     }
 
-    fn stream(&self, name: &str) -> Arc<Stream> {
+    fn stream(&self, name: &str) -> Arc<StreamFlow> {
         let mut streams = self.streams.lock();
         if let Some(stream) = streams.get(name) {
             return stream.clone();
         }
-        let [requests, publishes] = [REQUESTS, PUBLISHES].map(|most| Mutex::new(Lane { most, ..Lane::default() }));
-        let stream = Arc::new(Stream { tally: Arc::default(), requests, publishes, leader: Mutex::default() });
+        let [requests, publishes] =
+            [REQUESTS, PUBLISHES].map(|most| Mutex::new(PriorityLane { most, ..PriorityLane::default() }));
+        let stream = Arc::new(StreamFlow { tally: Arc::default(), requests, publishes, leader: Mutex::default() });
         streams.insert(name.into(), stream.clone());
         stream
     }
@@ -143,10 +144,10 @@ impl Flow {
     pub(super) async fn permit(
         &self,
         stream: &str,
-        kind: Kind,
+        kind: RequestKind,
         bytes: usize,
         by: Instant,
-    ) -> Result<Permit<'_>, Cause> {
+    ) -> Result<FlowPermit<'_>, Cause> {
         let stream = self.stream(stream);
         let priority = Priority::current();
         let asked = self.env.now();
@@ -165,7 +166,7 @@ impl Flow {
             });
             (bytes, ticket, admitted)
         };
-        let mut permit = Permit { flow: self, stream, kind, ticket, bytes, received: 0, asked, granted: asked };
+        let mut permit = FlowPermit { flow: self, stream, kind, ticket, bytes, received: 0, asked, granted: asked };
         if let Some(admitted) = admitted {
             let waited = Box::pin(self.env.within(by, admitted)).await;
             permit.granted = self.env.now();
@@ -174,7 +175,7 @@ impl Flow {
                 return Err(Cause::Timeout);
             }
         }
-        if kind == Kind::Publish {
+        if kind == RequestKind::Publish {
             // A renewal may wait for its reply until its lease ends. The next failure would then come too late.
             let mut leader = permit.stream.leader.lock();
             let failures = leader.failures(true);
@@ -186,16 +187,18 @@ impl Flow {
     }
 
     /// Notes the answer to a write that was `sent` to a stream.
-    pub(super) fn note_put(&self, stream: &str, put: &Put, sent: Instant) {
+    pub(super) fn note_put(&self, stream: &str, put: &PublishVerdict, sent: Instant) {
         let now = self.env.now();
         let stream = self.stream(stream);
         let mut leader = stream.leader.lock();
         let failures = leader.failures(true);
         match put {
-            Put::Stored { .. } => failures.end(now),
+            PublishVerdict::Stored { .. } => failures.end(now),
             // A leader without a quorum refuses each repeat of a write that it cannot commit.
-            Put::Refused(Refusal::Doubtful) if failures.is_recent(sent) => self.note_failure(failures, sent, None),
-            Put::Refused(_) => {}
+            PublishVerdict::Refused(WriteRefusal::Doubtful) if failures.is_recent(sent) => {
+                self.note_failure(failures, sent, None)
+            }
+            PublishVerdict::Refused(_) => {}
         }
     }
 
@@ -227,28 +230,28 @@ impl Flow {
         of_connection || self.streams.lock().values().any(|stream| stream.leader.lock().is_overloaded(now))
     }
 
-    pub(super) fn tally(&self, stream: &str) -> Arc<Tally> {
+    pub(super) fn tally(&self, stream: &str) -> Arc<TrafficCounters> {
         self.stream(stream).tally.clone()
     }
 
-    pub(super) fn traffic(&self) -> Vec<Traffic> {
+    pub(super) fn traffic(&self) -> Vec<BucketTraffic> {
         self.streams.lock().iter().flat_map(|(name, stream)| stream.tally.rows(name)).collect()
     }
 }
 
 /// A request's place in its lane, until this is dropped.
-pub(super) struct Permit<'a> {
-    flow: &'a Flow,
-    stream: Arc<Stream>,
-    kind: Kind,
-    ticket: Ticket,
+pub(super) struct FlowPermit<'a> {
+    flow: &'a FlowControl,
+    stream: Arc<StreamFlow>,
+    kind: RequestKind,
+    ticket: QueueTicket,
     bytes: usize,
     received: usize,
     asked: Instant,
     granted: Instant,
 }
 
-impl Permit<'_> {
+impl FlowPermit<'_> {
     pub(super) fn sent(&self, bytes: usize) {
         self.stream.tally.sent(self.kind, bytes);
     }
@@ -260,11 +263,18 @@ impl Permit<'_> {
 
     /// Whether idle brokers answer this kind at once.
     fn is_quick(&self) -> bool {
-        matches!(self.kind, Kind::Publish | Kind::LeaderRead | Kind::Info | Kind::Index | Kind::Purge)
+        matches!(
+            self.kind,
+            RequestKind::Publish
+                | RequestKind::LeaderRead
+                | RequestKind::Info
+                | RequestKind::Index
+                | RequestKind::Purge
+        )
     }
 
     fn is_info(&self) -> bool {
-        matches!(self.kind, Kind::Info | Kind::Index)
+        matches!(self.kind, RequestKind::Info | RequestKind::Index)
     }
 
     /// Notes a usable reply.
@@ -296,7 +306,7 @@ impl Permit<'_> {
             return;
         }
         let any_reply_at = self.flow.pressure.lock().replied_at;
-        let is_write = self.kind == Kind::Publish;
+        let is_write = self.kind == RequestKind::Publish;
         // Busy brokers let reads of one stream starve, while they answer other requests.
         if !is_write && any_reply_at > Some(self.granted) {
             return;
@@ -318,7 +328,7 @@ impl Permit<'_> {
     }
 }
 
-impl Drop for Permit<'_> {
+impl Drop for FlowPermit<'_> {
     fn drop(&mut self) {
         let mut lane = self.stream.lane(self.kind).lock();
         if lane.queue.remove(&self.ticket).is_none() {

@@ -12,19 +12,19 @@ use async_nats::client::traits::Publisher;
 use async_nats::message::OutboundMessage;
 use async_nats::{Message, Subject};
 use coordproto::answer::{Cause, Unknown};
-use coordproto::api::Garbage;
-use coordproto::api::requests::{self, ConsumerConfig, DRAIN_BYTES};
-use coordproto::api::verdict::{PullEnd, pull_end};
+use coordproto::jetstream::UnreadableReply;
+use coordproto::jetstream::requests::{self, ConsumerConfig, DRAIN_BYTES};
+use coordproto::jetstream::verdict::{PullEnd, pull_end};
 use coordproto::listing::goes_on;
 
-use super::batch_get::Record;
+use super::batch_get::StreamRecord;
 use super::connection::Jetstream;
 use super::consumer::OPENING;
-use super::counters::{Kind, add};
-use super::deliveries::{Deliveries, ORPHAN};
+use super::counters::{RequestKind, add};
+use super::deliveries::{ConsumerSubscription, ORPHAN};
 use super::request::{bucket_of, status, wire_len};
 use crate::env::Instant;
-use crate::meter::{Meter, Outstanding};
+use crate::meter::{CostMeter, MeteredRequest};
 
 const OP: &str = "drain";
 
@@ -47,7 +47,7 @@ impl Jetstream {
         stream: &str,
         filter: &str,
         by: Instant,
-        take: impl FnMut(Record),
+        take: impl FnMut(StreamRecord),
     ) -> Result<FullScan, Unknown> {
         self.drain_while(stream, filter, by, goes_on, take).await
     }
@@ -60,14 +60,14 @@ impl Jetstream {
         filter: &str,
         by: Instant,
         goes_on: impl Fn(u64, u64) -> Result<(), Cause>,
-        mut take: impl FnMut(Record),
+        mut take: impl FnMut(StreamRecord),
     ) -> Result<FullScan, Unknown> {
-        let mut deliveries = Deliveries::subscribe(self, OP, stream, filter, by).await?;
+        let mut deliveries = ConsumerSubscription::subscribe(self, OP, stream, filter, by).await?;
         let config = ConsumerConfig::drain(deliveries.consumer().to_owned(), filter, ORPHAN);
         let counted = self.create_consumer(stream, &config, by.min(self.env().now() + OPENING)).await?;
         goes_on(0, counted).map_err(|cause| deliveries.unknown(cause))?;
         // The pulls follow one another, so they share one permit.
-        let permit = self.flow().permit(bucket_of(stream), Kind::ConsumerNext, DRAIN_BYTES, by).await;
+        let permit = self.flow().permit(bucket_of(stream), RequestKind::ConsumerNext, DRAIN_BYTES, by).await;
         let _permit = permit.map_err(|cause| deliveries.unknown(cause))?;
         deliveries.heard = self.env().now();
         let mut last = 0;
@@ -75,7 +75,7 @@ impl Jetstream {
         // Skip the request if there is nothing to deliver: the server would answer it only after it expires.
         let mut ended = counted == 0;
         while !ended {
-            let mut pull = Pull::ask(&deliveries, by).await?;
+            let mut pull = PullRequest::ask(&deliveries, by).await?;
             let before = deliveries.delivered;
             ended = loop {
                 let message = deliveries.message(self.try_within(SILENCE), by).await?;
@@ -85,7 +85,9 @@ impl Jetstream {
                     match pull_end(code, pending).map_err(|cause| deliveries.unknown(cause))? {
                         PullEnd::Nothing => break true,
                         PullEnd::More if deliveries.delivered > before => break false,
-                        PullEnd::More => return Err(deliveries.unknown(Garbage("a record larger than a pull").into())),
+                        PullEnd::More => {
+                            return Err(deliveries.unknown(UnreadableReply("a record larger than a pull").into()));
+                        }
                         // The consumer is new, and not every member knows it yet.
                         PullEnd::NoResponders if deliveries.delivered == 0 && self.env().now() + early < by => {
                             drop(pull);
@@ -98,7 +100,7 @@ impl Jetstream {
                 }
                 let record = deliveries.take(message)?.record;
                 if record.revision <= last {
-                    return Err(deliveries.unknown(Garbage("records out of their order").into()));
+                    return Err(deliveries.unknown(UnreadableReply("records out of their order").into()));
                 }
                 last = record.revision;
                 goes_on(deliveries.delivered, counted).map_err(|cause| deliveries.unknown(cause))?;
@@ -117,7 +119,7 @@ impl Jetstream {
 
 /// A completed full scan. Its consumer exists until [`FullScan::end`] or a drop.
 pub struct FullScan {
-    deliveries: Deliveries,
+    deliveries: ConsumerSubscription,
     last: u64,
 }
 
@@ -137,15 +139,15 @@ impl FullScan {
 }
 
 /// One pull request to the consumer.
-struct Pull {
+struct PullRequest {
     /// Counts as pending until the request is answered.
-    _meter: Outstanding,
+    _meter: MeteredRequest,
     /// The bytes that the reply may still use.
     left: usize,
 }
 
-impl Pull {
-    async fn ask(deliveries: &Deliveries, by: Instant) -> Result<Pull, Unknown> {
+impl PullRequest {
+    async fn ask(deliveries: &ConsumerSubscription, by: Instant) -> Result<PullRequest, Unknown> {
         let jetstream = deliveries.jetstream();
         if !jetstream.connected() {
             return Err(deliveries.unknown(Cause::Disconnected));
@@ -160,13 +162,13 @@ impl Pull {
             headers: None,
         };
         let bytes = wire_len(&message.subject, None, &message.payload) + deliveries.inbox().len();
-        let meter = Meter::request();
+        let meter = CostMeter::request();
         jetstream.client().publish_message(message).await.map_err(|_| deliveries.unknown(Cause::Disconnected))?;
-        jetstream.desk().counters.request(Kind::ConsumerNext);
+        jetstream.desk().counters.request(RequestKind::ConsumerNext);
         add(&jetstream.desk().counters.bytes_out, bytes);
         meter.sent(bytes);
-        deliveries.tally.sent(Kind::ConsumerNext, bytes);
-        Ok(Pull { _meter: meter, left: DRAIN_BYTES })
+        deliveries.tally.sent(RequestKind::ConsumerNext, bytes);
+        Ok(PullRequest { _meter: meter, left: DRAIN_BYTES })
     }
 
     /// A message counts with its subject, reply subject and headers.

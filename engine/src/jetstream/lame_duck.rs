@@ -34,7 +34,7 @@ const CHECK: Duration = Duration::from_millis(2);
 
 /// What a move holds back. Each value includes those before it.
 #[derive(Clone, Copy)]
-pub(super) enum Held {
+pub(super) enum HeldRequests {
     Nothing,
     Scans,
     Requests,
@@ -42,7 +42,7 @@ pub(super) enum Held {
 
 /// The state of a connection's moves.
 #[derive(Default)]
-pub(super) struct Moves {
+pub(super) struct MoveState {
     held: AtomicU8,
     released: Notify,
     warned: Notify,
@@ -51,7 +51,7 @@ pub(super) struct Moves {
     scans: AtomicUsize,
 }
 
-impl Moves {
+impl MoveState {
     /// The server has announced its stop.
     pub(super) fn warn(&self, losses: u64) {
         self.warned_at.store(losses, SeqCst);
@@ -59,11 +59,11 @@ impl Moves {
     }
 
     /// Whether such work must wait. Register the work first: the move then sees the work, or the work sees the move.
-    pub(super) fn holds(&self, work: Held) -> bool {
+    pub(super) fn holds(&self, work: HeldRequests) -> bool {
         self.held.load(SeqCst) >= work as u8
     }
 
-    fn hold(&self, work: Held) {
+    fn hold(&self, work: HeldRequests) {
         self.held.store(work as u8, SeqCst);
         self.released.notify_waiters();
     }
@@ -80,7 +80,7 @@ impl Drop for OpenScan {
 
 impl Jetstream {
     /// Waits until no move holds such work back. The future is boxed, so that it does not enlarge every request.
-    pub(super) fn released(&self, work: Held, by: Instant) -> impl Future<Output = Result<(), Cause>> {
+    pub(super) fn released(&self, work: HeldRequests, by: Instant) -> impl Future<Output = Result<(), Cause>> {
         Box::pin(async move {
             let moves = &self.desk().moves;
             loop {
@@ -95,7 +95,9 @@ impl Jetstream {
 
     /// Whether the connection is up, after a move that is under way. For messages without a reply.
     pub(crate) async fn connected_after_move(&self) -> bool {
-        if self.desk().moves.holds(Held::Requests) && self.released(Held::Requests, self.deadline()).await.is_err() {
+        if self.desk().moves.holds(HeldRequests::Requests)
+            && self.released(HeldRequests::Requests, self.deadline()).await.is_err()
+        {
             return false;
         }
         self.connected()
@@ -106,17 +108,17 @@ impl Jetstream {
         loop {
             self.desk().moves.scans.fetch_add(1, SeqCst);
             let scan = OpenScan(self.clone());
-            if !self.desk().moves.holds(Held::Scans) {
+            if !self.desk().moves.holds(HeldRequests::Scans) {
                 return Ok(scan);
             }
             drop(scan);
-            self.released(Held::Scans, by).await?;
+            self.released(HeldRequests::Scans, by).await?;
         }
     }
 }
 
 /// Moves one connection at each warning.
-pub(super) struct Mover {
+pub(super) struct ConnectionMover {
     pub(super) env: Env,
     pub(super) client: Client,
     pub(super) desk: Arc<ReplyRouter>,
@@ -124,7 +126,7 @@ pub(super) struct Mover {
     pub(super) options: ConnectOptions,
 }
 
-impl Mover {
+impl ConnectionMover {
     pub(super) async fn run(self) {
         loop {
             self.desk.moves.warned.notified().await;
@@ -137,7 +139,7 @@ impl Mover {
             tokio::select! {
                 biased;
                 _ = link.wait_for(|link| link.losses != losses) => {
-                    self.desk.moves.hold(Held::Nothing);
+                    self.desk.moves.hold(HeldRequests::Nothing);
                     continue;
                 }
                 () = prepare => {}
@@ -151,7 +153,7 @@ impl Mover {
             if self.client.force_reconnect().await.is_ok() && self.until(RECONNECT_WITHIN, has_moved).await {
                 tracing::info!(from, requests_cut = cut, "broker_moved");
             }
-            self.desk.moves.hold(Held::Nothing);
+            self.desk.moves.hold(HeldRequests::Nothing);
         }
     }
 
@@ -176,14 +178,14 @@ impl Mover {
         let began = self.env.now();
         let is_past = |limit| self.env.now().since(began) >= limit;
         loop {
-            moves.hold(Held::Scans);
+            moves.hold(HeldRequests::Scans);
             if self.until(HOLD, || moves.scans.load(SeqCst) == 0).await || is_past(SCANS_WITHIN) {
-                moves.hold(Held::Requests);
+                moves.hold(HeldRequests::Requests);
                 if self.until(HOLD, || self.desk.waiting() == 0).await || is_past(REQUESTS_WITHIN) {
                     return;
                 }
             }
-            moves.hold(Held::Nothing);
+            moves.hold(HeldRequests::Nothing);
             self.pause().await;
         }
     }

@@ -7,26 +7,26 @@ use async_nats::message::OutboundMessage;
 use async_nats::{Message, Subject};
 use bytes::{BufMut, Bytes};
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::api::{Doubt, Judged};
+use coordproto::jetstream::{InconclusiveReply, ReplyVerdict};
 use futures_util::FutureExt;
 use futures_util::stream::{BoxStream, StreamExt};
 
 use super::connection::Jetstream;
-use super::counters::{Kind, add};
-use super::request::{Call, status, wire_len};
+use super::counters::{RequestKind, add};
+use super::request::{OutgoingRequest, status, wire_len};
 use crate::env::Instant;
 
 /// A message from another process, which waits for the reply.
-pub struct Asked {
+pub struct IncomingRequest {
     /// The content.
     pub payload: Bytes,
     reply: Box<dyn FnOnce(Bytes) + Send>,
 }
 
-impl Asked {
+impl IncomingRequest {
     /// A message. `reply` sends the reply.
-    pub fn new(payload: Bytes, reply: impl FnOnce(Bytes) + Send + 'static) -> Asked {
-        Asked { payload, reply: Box::new(reply) }
+    pub fn new(payload: Bytes, reply: impl FnOnce(Bytes) + Send + 'static) -> IncomingRequest {
+        IncomingRequest { payload, reply: Box::new(reply) }
     }
 
     /// Replies to it.
@@ -41,8 +41,8 @@ impl Jetstream {
     /// # Errors
     /// [`Cause::NoResponders`] if no process serves the subject; otherwise unknown.
     pub async fn ask(&self, subject: &str, payload: Bytes, by: Instant) -> Result<Bytes, Unknown> {
-        let call = Call {
-            kind: Kind::Message,
+        let call = OutgoingRequest {
+            kind: RequestKind::Message,
             op: "ask",
             resource: subject,
             subject: self.subject("ask", subject, |into| into.put_slice(subject.as_bytes()))?,
@@ -51,8 +51,8 @@ impl Jetstream {
             by,
         };
         self.exchange(call, |message| {
-            Judged::Final(match status(message) {
-                Some(503) => Err(Doubt { cause: Cause::NoResponders, landing: Landing::Settled }),
+            ReplyVerdict::Final(match status(message) {
+                Some(503) => Err(InconclusiveReply { cause: Cause::NoResponders, landing: Landing::Settled }),
                 _ => Ok(message.payload.clone()),
             })
         })
@@ -63,17 +63,17 @@ impl Jetstream {
     ///
     /// # Errors
     /// Unknown without a connection.
-    pub async fn serve(&self, subject: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
+    pub async fn serve(&self, subject: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
         let messages = self.client().subscribe(subject.to_owned()).await;
         let messages = messages.map_err(|_| Unknown::settled("serve", subject, Cause::Disconnected))?;
         let connection = self.clone();
         Ok(messages.filter_map(move |message| std::future::ready(connection.asked(message))).boxed())
     }
 
-    fn asked(&self, message: Message) -> Option<Asked> {
+    fn asked(&self, message: Message) -> Option<IncomingRequest> {
         let connection = self.clone();
         let to = message.reply?;
-        Some(Asked::new(message.payload, move |payload| connection.reply(to, payload)))
+        Some(IncomingRequest::new(message.payload, move |payload| connection.reply(to, payload)))
     }
 
     /// Sends a reply, unless the connection's queue is full. The other process then asks again.

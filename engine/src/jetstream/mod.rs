@@ -43,16 +43,16 @@ mod walk;
 #[doc(hidden)]
 pub mod pending;
 
-pub use crate::meter::{Cost, Meter};
-pub use batch_get::{BatchGet, Record, Snapshot};
-pub use connection::{ConnectError, Jetstream, Options, Server};
-pub use consumer::{KeyScan, Values};
-pub use counters::{KINDS, Kind, Stats};
-pub use deliveries::Delivery;
+pub use crate::meter::{CostMeter, OperationCost};
+pub use batch_get::{BatchGet, BatchSnapshot, StreamRecord};
+pub use connection::{ConnectError, ConnectionOptions, Jetstream, ServerInfo};
+pub use consumer::{ConsumerScan, ScanValues};
+pub use counters::{ConnectionStats, KINDS, RequestKind};
+pub use deliveries::ConsumerDelivery;
 pub use full_scan::FullScan;
-pub use message::Asked;
-pub use publish::{Tombstone, Write};
-pub use reply_router::Link;
-pub(crate) use roaming::Roaming;
-pub(crate) use traffic::Tally;
-pub use traffic::Traffic;
+pub use message::IncomingRequest;
+pub use publish::{MarkerKind, PublishOptions};
+pub use reply_router::LinkState;
+pub(crate) use roaming::RoamingServers;
+pub use traffic::BucketTraffic;
+pub(crate) use traffic::TrafficCounters;

@@ -11,7 +11,7 @@
 use std::collections::VecDeque;
 use std::task::{Context, Poll, Waker};
 
-use coordproto::api::direct::MOST_RECORDS;
+use coordproto::jetstream::direct::MOST_RECORDS;
 
 /// The buckets of the timer wheel, one for each tick. Distant deadlines share a bucket with near ones.
 const BUCKETS: usize = 512;
@@ -20,14 +20,14 @@ const MOST_REPLIES: usize = 4;
 const NONE: u32 = u32::MAX;
 
 /// The time unit of the timer wheel.
-pub type Tick = u64;
+pub type WheelTick = u64;
 
 /// A tick that never comes.
-pub const NEVER: Tick = Tick::MAX;
+pub const NEVER: WheelTick = WheelTick::MAX;
 
 /// The key of one pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Key {
+pub struct RequestKey {
     /// The slot, which is reused after the request.
     pub slot: u32,
     /// How many requests used the slot before, modulo 2^32.
@@ -36,25 +36,25 @@ pub struct Key {
 
 /// How many unread replies a request keeps. Further replies are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum ReplyCapacity {
     /// One answer, and a few duplicates.
     Answer,
     /// All records of a batch, and its end.
     Batch,
 }
 
-impl Room {
+impl ReplyCapacity {
     fn replies(self) -> usize {
         match self {
-            Room::Answer => MOST_REPLIES,
-            Room::Batch => MOST_RECORDS + 1,
+            ReplyCapacity::Answer => MOST_REPLIES,
+            ReplyCapacity::Batch => MOST_RECORDS + 1,
         }
     }
 }
 
 /// An event of a pending request.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Event<T> {
+pub enum RequestEvent<T> {
     /// A reply arrived.
     Reply(T),
     /// Send the request again.
@@ -67,21 +67,21 @@ pub enum Event<T> {
 
 /// What happened to a reply.
 #[derive(Debug)]
-pub enum Delivery {
+pub enum ReplyRouting {
     /// The request has it. Wake this task if there is one.
     Taken(Option<Waker>),
     /// The request has ended.
     Late,
 }
 
-struct Waiter<T> {
+struct PendingEntry<T> {
     generation: u32,
     live: bool,
-    room: Room,
+    room: ReplyCapacity,
     replies: VecDeque<T>,
     waker: Option<Waker>,
-    deadline: Tick,
-    resend: Tick,
+    deadline: WheelTick,
+    resend: WheelTick,
     resend_due: bool,
     expired: bool,
     failed: bool,
@@ -92,22 +92,22 @@ struct Waiter<T> {
     next: u32,
 }
 
-impl<T> Waiter<T> {
-    fn due(&self) -> Tick {
+impl<T> PendingEntry<T> {
+    fn due(&self) -> WheelTick {
         self.deadline.min(self.resend)
     }
 }
 
 /// The pending requests of one connection.
 pub struct PendingRequests<T> {
-    slots: Vec<Waiter<T>>,
+    slots: Vec<PendingEntry<T>>,
     free: u32,
     live: usize,
     heads: [u32; BUCKETS],
     /// One bit for each bucket that is not empty.
     occupied: [u64; BUCKETS / 64],
     /// All buckets up to this tick were processed.
-    now: Tick,
+    now: WheelTick,
 }
 
 impl<T> PendingRequests<T> {
@@ -128,11 +128,11 @@ impl<T> PendingRequests<T> {
         self.live
     }
 
-    /// Adds a request that expires at `deadline`. At `resend`, if that is earlier, it gets [`Event::Resend`].
-    pub fn insert(&mut self, deadline: Tick, resend: Tick, room: Room) -> Key {
+    /// Adds a request that expires at `deadline`. At `resend`, if that is earlier, it gets [`RequestEvent::Resend`].
+    pub fn insert(&mut self, deadline: WheelTick, resend: WheelTick, room: ReplyCapacity) -> RequestKey {
         let slot = if self.free == NONE {
             let slot = u32::try_from(self.slots.len()).expect("memory ends long before 2^32 waiters");
-            self.slots.push(Waiter {
+            self.slots.push(PendingEntry {
                 generation: 0,
                 live: false,
                 room,
@@ -161,14 +161,14 @@ impl<T> PendingRequests<T> {
         waiter.resend_due = false;
         waiter.expired = false;
         waiter.failed = false;
-        let key = Key { slot, generation: waiter.generation };
+        let key = RequestKey { slot, generation: waiter.generation };
         self.live += 1;
         self.link(slot);
         key
     }
 
     /// Removes a request and its unread replies.
-    pub fn remove(&mut self, key: Key) {
+    pub fn remove(&mut self, key: RequestKey) {
         if self.find(key).is_none() {
             return;
         }
@@ -178,9 +178,9 @@ impl<T> PendingRequests<T> {
         waiter.live = false;
         waiter.generation = waiter.generation.wrapping_add(1);
         match waiter.room {
-            Room::Answer => waiter.replies.clear(),
+            ReplyCapacity::Answer => waiter.replies.clear(),
             // Free the memory: the next request in this slot probably needs one reply.
-            Room::Batch => waiter.replies = VecDeque::new(),
+            ReplyCapacity::Batch => waiter.replies = VecDeque::new(),
         }
         waiter.waker = None;
         waiter.next = free;
@@ -190,14 +190,14 @@ impl<T> PendingRequests<T> {
 
     /// Adds a reply to its request. A batch wakes its task only for the reply that `ends` it, or for a timer. Waking it for
     /// every record would cost more than reading them.
-    pub fn deliver(&mut self, key: Key, reply: T, ends: bool) -> Delivery {
+    pub fn deliver(&mut self, key: RequestKey, reply: T, ends: bool) -> ReplyRouting {
         match self.find(key) {
             Some(waiter) if waiter.replies.len() < waiter.room.replies() => {
                 waiter.replies.push_back(reply);
-                let wakes = ends || waiter.room == Room::Answer;
-                Delivery::Taken(if wakes { waiter.waker.take() } else { None })
+                let wakes = ends || waiter.room == ReplyCapacity::Answer;
+                ReplyRouting::Taken(if wakes { waiter.waker.take() } else { None })
             }
-            _ => Delivery::Late,
+            _ => ReplyRouting::Late,
         }
     }
 
@@ -205,19 +205,19 @@ impl<T> PendingRequests<T> {
     ///
     /// # Panics
     /// If the request was removed.
-    pub fn poll(&mut self, key: Key, context: &mut Context<'_>) -> Poll<Event<T>> {
+    pub fn poll(&mut self, key: RequestKey, context: &mut Context<'_>) -> Poll<RequestEvent<T>> {
         let waiter = self.find(key).expect("a waiter is polled only by its owner, who removes it");
         if let Some(reply) = waiter.replies.pop_front() {
-            return Poll::Ready(Event::Reply(reply));
+            return Poll::Ready(RequestEvent::Reply(reply));
         }
         if waiter.failed {
-            return Poll::Ready(Event::Failed);
+            return Poll::Ready(RequestEvent::Failed);
         }
         if waiter.expired {
-            return Poll::Ready(Event::Expired);
+            return Poll::Ready(RequestEvent::Expired);
         }
         if std::mem::take(&mut waiter.resend_due) {
-            return Poll::Ready(Event::Resend);
+            return Poll::Ready(RequestEvent::Resend);
         }
         match &mut waiter.waker {
             Some(waker) => waker.clone_from(context.waker()),
@@ -230,7 +230,7 @@ impl<T> PendingRequests<T> {
     ///
     /// # Panics
     /// If the request was removed.
-    pub fn wake_for(&mut self, key: Key, waker: &Waker) {
+    pub fn wake_for(&mut self, key: RequestKey, waker: &Waker) {
         let waiter = self.find(key).expect("a waiter is asked only by its owner, who removes it");
         if waiter.replies.is_empty() && !waiter.failed && !waiter.expired && !waiter.resend_due {
             waiter.waker = Some(waker.clone());
@@ -239,20 +239,20 @@ impl<T> PendingRequests<T> {
         }
     }
 
-    /// Sets the time of the next [`Event::Resend`].
-    pub fn resend_at(&mut self, key: Key, resend: Tick) {
+    /// Sets the time of the next [`RequestEvent::Resend`].
+    pub fn resend_at(&mut self, key: RequestKey, resend: WheelTick) {
         self.retime(key, |waiter| waiter.resend = resend);
     }
 
     /// Moves the deadline to `deadline` if that is earlier, and cancels the resend.
-    pub fn end_by(&mut self, key: Key, deadline: Tick) {
+    pub fn end_by(&mut self, key: RequestKey, deadline: WheelTick) {
         self.retime(key, |waiter| {
             waiter.deadline = waiter.deadline.min(deadline);
             waiter.resend = NEVER;
         });
     }
 
-    fn retime(&mut self, key: Key, change: impl FnOnce(&mut Waiter<T>)) {
+    fn retime(&mut self, key: RequestKey, change: impl FnOnce(&mut PendingEntry<T>)) {
         if let Some(waiter) = self.find(key) {
             change(waiter);
             let over = waiter.expired || waiter.failed;
@@ -264,12 +264,12 @@ impl<T> PendingRequests<T> {
     }
 
     /// Advances the timers to `now`. Adds the tasks to wake to `wake`.
-    pub fn advance(&mut self, now: Tick, wake: &mut Vec<Waker>) {
+    pub fn advance(&mut self, now: WheelTick, wake: &mut Vec<Waker>) {
         if now <= self.now {
             return;
         }
         // One full turn covers every bucket.
-        let first = (self.now + 1).max(now.saturating_sub(BUCKETS as Tick - 1));
+        let first = (self.now + 1).max(now.saturating_sub(BUCKETS as WheelTick - 1));
         self.now = now;
         for tick in first..=now {
             let bucket = bucket(tick);
@@ -300,8 +300,8 @@ impl<T> PendingRequests<T> {
     }
 
     /// The next tick at which [`PendingRequests::advance`] may have work. `None` if no timer is set.
-    pub fn next_due(&self) -> Option<Tick> {
-        (1..=BUCKETS as Tick).map(|ahead| self.now + ahead).find(|&tick| {
+    pub fn next_due(&self) -> Option<WheelTick> {
+        (1..=BUCKETS as WheelTick).map(|ahead| self.now + ahead).find(|&tick| {
             let bucket = bucket(tick);
             self.occupied[bucket / 64] & (1 << (bucket % 64)) != 0
         })
@@ -319,7 +319,7 @@ impl<T> PendingRequests<T> {
         }
     }
 
-    fn find(&mut self, key: Key) -> Option<&mut Waiter<T>> {
+    fn find(&mut self, key: RequestKey) -> Option<&mut PendingEntry<T>> {
         self.slots.get_mut(key.slot as usize).filter(|waiter| waiter.live && waiter.generation == key.generation)
     }
 
@@ -365,8 +365,8 @@ impl<T> PendingRequests<T> {
     }
 }
 
-fn bucket(tick: Tick) -> usize {
-    (tick % BUCKETS as Tick) as usize
+fn bucket(tick: WheelTick) -> usize {
+    (tick % BUCKETS as WheelTick) as usize
 }
 
 #[cfg(test)]

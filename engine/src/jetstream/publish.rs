@@ -8,48 +8,48 @@ use async_nats::message::OutboundMessage;
 use async_nats::{HeaderMap, HeaderValue, Subject};
 use bytes::{BufMut, Bytes};
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
-use coordproto::api::message::KV_OPERATION;
-use coordproto::api::{Put, Reply, puback, verdict};
 use coordproto::attempt::HEADER;
+use coordproto::jetstream::message::KV_OPERATION;
+use coordproto::jetstream::{ApiReply, PublishVerdict, puback, verdict};
 
 use super::connection::Jetstream;
-use super::counters::{Kind, add};
-use super::request::{Call, bucket_of_record, headers_len, status, wire_len};
+use super::counters::{RequestKind, add};
+use super::request::{OutgoingRequest, bucket_of_record, headers_len, status, wire_len};
 use crate::env::Instant;
 
 /// The options of a write. The default writes unconditionally.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Write {
+pub struct PublishOptions {
     /// The revision that the record must have. 0: no record. `None`: any.
     pub expect: Option<u64>,
     /// The id of this write; see [`coordproto::attempt`].
     pub attempt: Option<String>,
     /// Writes a deletion marker.
-    pub tombstone: Option<Tombstone>,
+    pub tombstone: Option<MarkerKind>,
     /// Seconds after which the broker removes this revision. The stream must allow it. A later revision without a TTL does
     /// not expire.
     pub ttl_s: Option<u32>,
 }
 
-impl Write {
+impl PublishOptions {
     /// A compare-and-set on `revision`. Revision 0 creates the record.
-    pub fn at(revision: u64) -> Write {
-        Write { expect: Some(revision), ..Write::default() }
+    pub fn at(revision: u64) -> PublishOptions {
+        PublishOptions { expect: Some(revision), ..PublishOptions::default() }
     }
 }
 
 /// The kind of a deletion marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tombstone {
+pub enum MarkerKind {
     /// `KV-Operation: DEL`.
     Delete,
     /// `KV-Operation: PURGE`, with a rollup of the subject.
     Purge,
 }
 
-impl Write {
+impl PublishOptions {
     fn headers(self) -> Option<HeaderMap> {
-        if self == Write::default() {
+        if self == PublishOptions::default() {
             return None;
         }
         let mut headers = HeaderMap::new();
@@ -60,8 +60,8 @@ impl Write {
             headers.insert(HeaderName::from_static(HEADER), attempt);
         }
         match self.tombstone {
-            Some(Tombstone::Delete) => headers.insert(KV_OPERATION, "DEL"),
-            Some(Tombstone::Purge) => {
+            Some(MarkerKind::Delete) => headers.insert(KV_OPERATION, "DEL"),
+            Some(MarkerKind::Purge) => {
                 headers.insert(KV_OPERATION, "PURGE");
                 headers.insert(NATS_ROLLUP, "sub");
             }
@@ -81,12 +81,18 @@ impl Jetstream {
     /// # Errors
     /// [`BadArgument`] if the message is too large for the broker; nothing was sent. Otherwise unknown, which says whether
     /// the write may still be applied.
-    pub async fn put(&self, subject: &str, write: Write, value: Bytes, by: Instant) -> Result<Put, Error> {
+    pub async fn put(
+        &self,
+        subject: &str,
+        write: PublishOptions,
+        value: Bytes,
+        by: Instant,
+    ) -> Result<PublishVerdict, Error> {
         let expect = write.expect;
         let headers = write.headers();
         self.fits(headers.as_ref(), &value)?;
-        let call = Call {
-            kind: Kind::Publish,
+        let call = OutgoingRequest {
+            kind: RequestKind::Publish,
             op: "put",
             resource: subject,
             subject: self.subject("put", subject, |into| into.put_slice(subject.as_bytes()))?,
@@ -97,7 +103,7 @@ impl Jetstream {
         let sent = self.env().now();
         let put = self.exchange(call, |message| {
             let reply = puback::parse(&message.payload);
-            if let Ok(Reply::Ok(ack)) = &reply {
+            if let Ok(ApiReply::Ok(ack)) = &reply {
                 self.learn(ack.stream, |mark| mark.raise(ack.seq));
                 let now = self.env().now();
                 self.distance().record(ack.stream, now.since(sent), now);
@@ -111,10 +117,10 @@ impl Jetstream {
 
     /// Asks the leader for the revision of `subject`, 0 for none, with a write that it must refuse. It is sent once.
     pub(crate) async fn probe(&self, subject: &str, by: Instant) -> Result<u64, Error> {
-        let headers = Write::at(verdict::PROBED).headers();
+        let headers = PublishOptions::at(verdict::PROBED).headers();
         self.fits(headers.as_ref(), &Bytes::new())?;
-        let call = Call {
-            kind: Kind::Publish,
+        let call = OutgoingRequest {
+            kind: RequestKind::Publish,
             op: "probe",
             resource: subject,
             subject: self.subject("probe", subject, |into| into.put_slice(subject.as_bytes()))?,

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use async_nats::Message;
 use coordproto::answer::Unknown;
-use coordproto::api::requests::{self, Verb};
-use coordproto::api::{Info, Leadership, Stored, verdict};
+use coordproto::jetstream::requests::{self, ApiVerb};
+use coordproto::jetstream::{Leadership, StoredMessage, StreamInfo, verdict};
 
 use super::connection::Jetstream;
-use super::counters::Kind;
-use super::request::{Call, status};
-use crate::clocks::Reading;
+use super::counters::RequestKind;
+use super::request::{OutgoingRequest, status};
+use crate::clocks::ClockReading;
 use crate::env::Instant;
 
 impl Jetstream {
@@ -27,12 +27,13 @@ impl Jetstream {
         subject: &str,
         at_least: u64,
         by: Instant,
-    ) -> Result<Option<Stored>, Unknown> {
-        let call = Call {
-            kind: Kind::LeaderRead,
+    ) -> Result<Option<StoredMessage>, Unknown> {
+        let call = OutgoingRequest {
+            kind: RequestKind::LeaderRead,
             op: "read",
             resource: subject,
-            subject: self.subject("read", subject, |into| requests::stream_subject(into, Verb::MessageGet, stream))?,
+            subject: self
+                .subject("read", subject, |into| requests::stream_subject(into, ApiVerb::MessageGet, stream))?,
             headers: None,
             payload: self.desk().carve(|into| requests::last_by_subject(into, subject)),
             by,
@@ -52,7 +53,7 @@ impl Jetstream {
     ///
     /// # Errors
     /// As [`Jetstream::last`].
-    pub async fn info(&self, stream: &str, filter: Option<&str>, by: Instant) -> Result<Option<Info>, Unknown> {
+    pub async fn info(&self, stream: &str, filter: Option<&str>, by: Instant) -> Result<Option<StreamInfo>, Unknown> {
         self.info_page(stream, filter.map(|filter| (filter, 0)), Duration::ZERO, by).await
     }
 
@@ -61,8 +62,8 @@ impl Jetstream {
         const SUBJECT: &str = "$JS.API.STREAM.NAMES";
         let mut names = Vec::new();
         loop {
-            let call = Call {
-                kind: Kind::Info,
+            let call = OutgoingRequest {
+                kind: RequestKind::Info,
                 op: "request",
                 resource: SUBJECT,
                 subject: self.subject("request", SUBJECT, |into| into.extend_from_slice(SUBJECT.as_bytes()))?,
@@ -86,12 +87,12 @@ impl Jetstream {
         page: Option<(&str, u64)>,
         work: Duration,
         by: Instant,
-    ) -> Result<Option<Info>, Unknown> {
-        let call = Call {
-            kind: if page.is_some() { Kind::Index } else { Kind::Info },
+    ) -> Result<Option<StreamInfo>, Unknown> {
+        let call = OutgoingRequest {
+            kind: if page.is_some() { RequestKind::Index } else { RequestKind::Info },
             op: "info",
             resource: stream,
-            subject: self.subject("info", stream, |into| requests::stream_subject(into, Verb::Info, stream))?,
+            subject: self.subject("info", stream, |into| requests::stream_subject(into, ApiVerb::Info, stream))?,
             headers: None,
             payload: page
                 .map(|(filter, offset)| self.desk().carve(|into| requests::index_page(into, filter, offset)))
@@ -105,7 +106,7 @@ impl Jetstream {
             self.exchange_costly(call, work, |message| verdict::info(status(message), &message.payload, mark)).await?;
         if let Some(info) = &found {
             let member = if let Leadership::Led(leader) = &info.leadership { leader } else { "broker" };
-            self.clocks().note(member, Reading::new(info.ts, asked, self.env()));
+            self.clocks().note(member, ClockReading::new(info.ts, asked, self.env()));
             if mark.is_replaced_by(info.created) {
                 self.went_back(stream, mark.seq(), info.last_seq);
             }

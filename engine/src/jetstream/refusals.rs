@@ -1,12 +1,12 @@
 //! Remembers the buckets that refuse writes, because they or their account are full, or their store has failed.
 //!
 //! Such a write is only unknown to its caller, so an operator needs the server's words from here. Uses
-//! [`coordproto::api::lasting`]. Tests: in this file, and `engine/node/tests/node/external/limits.rs`.
+//! [`coordproto::jetstream::lasting`]. Tests: in this file, and `engine/node/tests/node/external/limits.rs`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordproto::api::lasting;
+use coordproto::jetstream::lasting;
 use parking_lot::Mutex;
 
 use crate::env::Instant;
@@ -16,15 +16,15 @@ const LOGGED_EVERY: Duration = Duration::from_secs(10);
 
 /// The last refusal of each bucket.
 #[derive(Default)]
-pub(super) struct Refusals(Mutex<BTreeMap<String, Last>>);
+pub(super) struct RecentRefusals(Mutex<BTreeMap<String, LastRefusal>>);
 
-struct Last {
+struct LastRefusal {
     words: String,
     at: Instant,
     logged: Instant,
 }
 
-impl Refusals {
+impl RecentRefusals {
     /// Reads the reply to a write that was not stored.
     pub(super) fn note(&self, bucket: &str, reply: &[u8], now: Instant) {
         let Some(words) = lasting::of_write(reply) else { return };
@@ -33,7 +33,7 @@ impl Refusals {
         if lately.is_none() {
             tracing::warn!(bucket, reply = words, "bucket_write_refused");
         }
-        all.insert(bucket.to_owned(), Last { words, at: now, logged: lately.unwrap_or(now) });
+        all.insert(bucket.to_owned(), LastRefusal { words, at: now, logged: lately.unwrap_or(now) });
     }
 
     pub(super) fn recent(&self, now: Instant, within: Duration) -> Vec<(String, String)> {
@@ -50,7 +50,7 @@ mod tests {
 
     #[tokio::test]
     async fn refusal_by_a_limit_is_named_for_a_while() {
-        let (refusals, now, minute) = (Refusals::default(), Env::seeded(1).now(), Duration::from_secs(60));
+        let (refusals, now, minute) = (RecentRefusals::default(), Env::seeded(1).now(), Duration::from_secs(60));
         refusals.note("a", br#"{"error":{"code":503,"err_code":10077,"description":"full"}}"#, now);
         refusals.note("b", br#"{"error":{"code":503,"err_code":10008,"description":"no leader"}}"#, now);
         assert_eq!(refusals.recent(now, minute), [("a".to_owned(), "full (error 10077)".to_owned())]);

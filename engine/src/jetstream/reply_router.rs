@@ -14,10 +14,10 @@ use futures_util::StreamExt;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::counters::{Counters, add};
-use super::lame_duck::Moves;
-use super::pending::{Delivery, Event, Key, NEVER, PendingRequests, Room, Tick};
-use super::refusals::Refusals;
+use super::counters::{ConnectionCounters, add};
+use super::lame_duck::MoveState;
+use super::pending::{NEVER, PendingRequests, ReplyCapacity, ReplyRouting, RequestEvent, RequestKey, WheelTick};
+use super::refusals::RecentRefusals;
 use crate::env::{Env, Instant};
 
 /// The resolution of the timers. A deadline is never early, and late by at most this.
@@ -27,7 +27,7 @@ const BLOCK: usize = 64 * 1024;
 
 /// The state of the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Link {
+pub struct LinkState {
     /// Whether the connection is up, by the last event.
     pub up: bool,
     /// How often the connection was lost. Compare this to notice a short disconnect.
@@ -44,30 +44,30 @@ pub(super) struct ReplyRouter {
     start: Instant,
     /// A reply subject is this prefix, a slot, a dot and a generation.
     prefix: Box<str>,
-    board: Mutex<Board>,
+    board: Mutex<RouterState>,
     /// Wakes the timer task: a timer is due earlier than planned.
     sooner: Notify,
-    pub(super) link: watch::Sender<Link>,
-    pub(super) counters: Counters,
-    pub(super) moves: Moves,
-    pub(super) refusals: Refusals,
+    pub(super) link: watch::Sender<LinkState>,
+    pub(super) counters: ConnectionCounters,
+    pub(super) moves: MoveState,
+    pub(super) refusals: RecentRefusals,
     /// The troubles that were logged lately, each with its time.
     troubles_logged: Mutex<Vec<(String, Instant)>>,
     /// When a record of an abandoned batch arrived last.
     pub(super) late_record: Mutex<Option<Instant>>,
 }
 
-struct Board {
+struct RouterState {
     waiters: PendingRequests<Message>,
     /// When the timer task checks next.
-    looks_at: Tick,
+    looks_at: WheelTick,
     block: BytesMut,
 }
 
 impl ReplyRouter {
     /// `prefix` ends in a dot. `capacity` is how many requests fit without an allocation.
     pub(super) fn new(env: Env, prefix: &str, capacity: usize) -> ReplyRouter {
-        let board = Board {
+        let board = RouterState {
             waiters: PendingRequests::with_capacity(capacity),
             looks_at: NEVER,
             block: BytesMut::with_capacity(BLOCK),
@@ -78,10 +78,10 @@ impl ReplyRouter {
             prefix: prefix.into(),
             board: Mutex::new(board),
             sooner: Notify::new(),
-            link: watch::Sender::new(Link::default()),
-            counters: Counters::default(),
-            moves: Moves::default(),
-            refusals: Refusals::default(),
+            link: watch::Sender::new(LinkState::default()),
+            counters: ConnectionCounters::default(),
+            moves: MoveState::default(),
+            refusals: RecentRefusals::default(),
             troubles_logged: Mutex::default(),
             late_record: Mutex::default(),
         }
@@ -105,7 +105,12 @@ impl ReplyRouter {
     }
 
     /// Adds a pending request. Returns it with its reply subject.
-    pub(super) fn wait(&self, deadline: Instant, resend: Option<Instant>, room: Room) -> (Waiting<'_>, Subject) {
+    pub(super) fn wait(
+        &self,
+        deadline: Instant,
+        resend: Option<Instant>,
+        room: ReplyCapacity,
+    ) -> (PendingRequest<'_>, Subject) {
         let deadline = self.tick_after(deadline);
         let resend = resend.map_or(NEVER, |at| self.tick_after(at));
         let mut board = self.board.lock();
@@ -117,7 +122,7 @@ impl ReplyRouter {
             block.put_slice(key.generation.format_into(&mut NumBuffer::new()).as_bytes());
         });
         self.look_by(board, deadline.min(resend));
-        (Waiting { desk: self, key }, Subject::try_from(reply).expect("a str and digits are UTF-8"))
+        (PendingRequest { desk: self, key }, Subject::try_from(reply).expect("a str and digits are UTF-8"))
     }
 
     /// The number of pending requests.
@@ -133,12 +138,12 @@ impl ReplyRouter {
         let is_record = !ends && message.headers.is_some();
         let delivery = match self.key(&message.subject) {
             Some(key) => self.board.lock().waiters.deliver(key, message, ends),
-            None => Delivery::Late,
+            None => ReplyRouting::Late,
         };
         match delivery {
-            Delivery::Taken(Some(waker)) => waker.wake(),
-            Delivery::Taken(None) => {}
-            Delivery::Late => {
+            ReplyRouting::Taken(Some(waker)) => waker.wake(),
+            ReplyRouting::Taken(None) => {}
+            ReplyRouting::Late => {
                 if is_record {
                     *self.late_record.lock() = Some(self.env.now());
                 }
@@ -147,9 +152,9 @@ impl ReplyRouter {
         }
     }
 
-    fn key(&self, subject: &str) -> Option<Key> {
+    fn key(&self, subject: &str) -> Option<RequestKey> {
         let (slot, generation) = subject.strip_prefix(&*self.prefix)?.split_once('.')?;
-        Some(Key { slot: slot.parse().ok()?, generation: generation.parse().ok()? })
+        Some(RequestKey { slot: slot.parse().ok()?, generation: generation.parse().ok()? })
     }
 
     /// Reads the reply subscription. It does nothing else, because a full subscription buffer drops replies.
@@ -200,11 +205,11 @@ impl ReplyRouter {
         self.counters.disconnects.fetch_add(1, Relaxed);
         let mut wake = Vec::new();
         self.board.lock().waiters.fail_all(&mut wake);
-        self.link.send_modify(|link| *link = Link { up: false, losses: link.losses + 1 });
+        self.link.send_modify(|link| *link = LinkState { up: false, losses: link.losses + 1 });
         wake.into_iter().for_each(Waker::wake);
     }
 
-    fn look_by(&self, mut board: parking_lot::MutexGuard<'_, Board>, tick: Tick) {
+    fn look_by(&self, mut board: parking_lot::MutexGuard<'_, RouterState>, tick: WheelTick) {
         if tick < board.looks_at {
             board.looks_at = tick;
             drop(board);
@@ -212,12 +217,12 @@ impl ReplyRouter {
         }
     }
 
-    fn tick_before(&self, at: Instant) -> Tick {
-        at.since(self.start).as_millis() as Tick / TICK_MS
+    fn tick_before(&self, at: Instant) -> WheelTick {
+        at.since(self.start).as_millis() as WheelTick / TICK_MS
     }
 
-    fn tick_after(&self, at: Instant) -> Tick {
-        (at.since(self.start).as_nanos() as Tick).div_ceil(TICK_MS * 1_000_000)
+    fn tick_after(&self, at: Instant) -> WheelTick {
+        (at.since(self.start).as_nanos() as WheelTick).div_ceil(TICK_MS * 1_000_000)
     }
 }
 
@@ -230,18 +235,18 @@ fn carve(block: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) -> Bytes {
 }
 
 /// A pending request. Dropping it removes the request.
-pub(super) struct Waiting<'a> {
+pub(super) struct PendingRequest<'a> {
     desk: &'a ReplyRouter,
-    key: Key,
+    key: RequestKey,
 }
 
-impl Waiting<'_> {
+impl PendingRequest<'_> {
     /// Waits for the next event.
-    pub(super) async fn next(&self) -> Event<Message> {
+    pub(super) async fn next(&self) -> RequestEvent<Message> {
         poll_fn(|context| self.poll(context)).await
     }
 
-    pub(super) fn poll(&self, context: &mut Context<'_>) -> Poll<Event<Message>> {
+    pub(super) fn poll(&self, context: &mut Context<'_>) -> Poll<RequestEvent<Message>> {
         self.desk.board.lock().waiters.poll(self.key, context)
     }
 
@@ -276,7 +281,7 @@ impl Waiting<'_> {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         self.desk.board.lock().waiters.remove(self.key);
     }
@@ -312,8 +317,8 @@ mod tests {
         let (desk, _wheel) = desk();
         for wait_ms in [0, 1, 5, 999, 7001] {
             let (start, wait) = (desk.env.now(), Duration::from_millis(wait_ms));
-            let (waiting, _) = desk.wait(start + wait, None, Room::Answer);
-            assert!(matches!(waiting.next().await, Event::Expired));
+            let (waiting, _) = desk.wait(start + wait, None, ReplyCapacity::Answer);
+            assert!(matches!(waiting.next().await, RequestEvent::Expired));
             let waited = desk.env.now().since(start);
             assert!(waited >= wait && waited <= wait + Duration::from_millis(2 * TICK_MS), "{wait:?} {waited:?}");
         }
@@ -323,20 +328,20 @@ mod tests {
     async fn a_nearer_deadline_is_kept_while_the_wheel_sleeps_for_a_farther_one() {
         let (desk, _wheel) = desk();
         let start = desk.env.now();
-        let (far, _) = desk.wait(start + Duration::from_secs(3), None, Room::Answer);
+        let (far, _) = desk.wait(start + Duration::from_secs(3), None, ReplyCapacity::Answer);
         desk.env.sleep(Duration::from_millis(100)).await;
-        let (near, _) = desk.wait(start + Duration::from_millis(200), None, Room::Answer);
-        assert!(matches!(near.next().await, Event::Expired));
+        let (near, _) = desk.wait(start + Duration::from_millis(200), None, ReplyCapacity::Answer);
+        assert!(matches!(near.next().await, RequestEvent::Expired));
         assert!(desk.env.now().since(start) < Duration::from_millis(220));
         far.end_by(start + Duration::from_millis(300));
-        assert!(matches!(far.next().await, Event::Expired));
+        assert!(matches!(far.next().await, RequestEvent::Expired));
         assert!(desk.env.now().since(start) < Duration::from_millis(320));
     }
 
     #[tokio::test(start_paused = true)]
     async fn nobody_waiting_arms_no_timer() {
         let (desk, wheel) = desk();
-        let (waiting, _) = desk.wait(desk.env.now() + Duration::from_secs(1), None, Room::Answer);
+        let (waiting, _) = desk.wait(desk.env.now() + Duration::from_secs(1), None, ReplyCapacity::Answer);
         drop(waiting);
         desk.env.sleep(Duration::from_secs(3600)).await;
         assert_eq!(desk.board.lock().looks_at, NEVER);
@@ -348,8 +353,8 @@ mod tests {
     async fn a_reply_finds_its_waiter_by_its_subject_alone() {
         let (desk, _wheel) = desk();
         let far = desk.env.now() + Duration::from_secs(3600);
-        let (first, to_first) = desk.wait(far, None, Room::Answer);
-        let (second, to_second) = desk.wait(far, None, Room::Answer);
+        let (first, to_first) = desk.wait(far, None, ReplyCapacity::Answer);
+        let (second, to_second) = desk.wait(far, None, ReplyCapacity::Answer);
         assert_eq!((&*to_first, &*to_second), ("_INBOX.x.0.0", "_INBOX.x.1.0"));
         drop(first);
         desk.deliver(message(to_first));
@@ -359,8 +364,8 @@ mod tests {
         }
         assert_eq!(desk.counters.late.load(Relaxed), 7);
         desk.deliver(message(to_second));
-        assert!(matches!(second.next().await, Event::Reply(_)));
-        let (_third, to_third) = desk.wait(far, None, Room::Answer);
+        assert!(matches!(second.next().await, RequestEvent::Reply(_)));
+        let (_third, to_third) = desk.wait(far, None, ReplyCapacity::Answer);
         assert_eq!(&*to_third, "_INBOX.x.0.1");
     }
 
@@ -369,13 +374,13 @@ mod tests {
         let (desk, _wheel) = desk();
         let mut link = desk.link.subscribe();
         desk.first_connected();
-        assert_eq!(*link.borrow_and_update(), Link { up: true, losses: 0 });
-        let (waiting, _) = desk.wait(desk.env.now() + Duration::from_secs(3600), None, Room::Answer);
+        assert_eq!(*link.borrow_and_update(), LinkState { up: true, losses: 0 });
+        let (waiting, _) = desk.wait(desk.env.now() + Duration::from_secs(3600), None, ReplyCapacity::Answer);
         desk.lost();
-        assert!(matches!(waiting.next().await, Event::Failed));
+        assert!(matches!(waiting.next().await, RequestEvent::Failed));
         desk.first_connected();
-        assert_eq!(*link.borrow_and_update(), Link { up: false, losses: 1 });
+        assert_eq!(*link.borrow_and_update(), LinkState { up: false, losses: 1 });
         desk.connected();
-        assert_eq!(*link.borrow_and_update(), Link { up: true, losses: 1 });
+        assert_eq!(*link.borrow_and_update(), LinkState { up: true, losses: 1 });
     }
 }

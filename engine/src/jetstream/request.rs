@@ -11,18 +11,18 @@ use async_nats::message::OutboundMessage;
 use async_nats::{HeaderMap, Message, Subject};
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::api::{Doubt, Judged};
+use coordproto::jetstream::{InconclusiveReply, ReplyVerdict};
 use futures_util::FutureExt;
 
 use super::connection::Jetstream;
-use super::counters::{Kind, add};
-use super::flow::Permit;
-use super::lame_duck::Held;
-use super::pending::{Event, Room};
-use super::reply_router::Waiting;
+use super::counters::{RequestKind, add};
+use super::flow::FlowPermit;
+use super::lame_duck::HeldRequests;
+use super::pending::{ReplyCapacity, RequestEvent};
+use super::reply_router::PendingRequest;
 use super::resend::RESEND;
 use crate::env::Instant;
-use crate::meter::Meter;
+use crate::meter::CostMeter;
 
 /// The longest random wait that is added to [`RESEND`].
 const RESEND_JITTER: Duration = Duration::from_millis(200);
@@ -30,8 +30,8 @@ const RESEND_JITTER: Duration = Duration::from_millis(200);
 const GRACE: Duration = Duration::from_millis(50);
 
 /// A request.
-pub(super) struct Call<'a> {
-    pub(super) kind: Kind,
+pub(super) struct OutgoingRequest<'a> {
+    pub(super) kind: RequestKind,
     /// The operation, as an operator knows it, and its resource.
     pub(super) op: &'static str,
     pub(super) resource: &'a str,
@@ -41,7 +41,7 @@ pub(super) struct Call<'a> {
     pub(super) by: Instant,
 }
 
-impl Call<'_> {
+impl OutgoingRequest<'_> {
     /// The bucket of the request, or else its stream. Empty for other subjects.
     pub(super) fn stream(&self) -> &str {
         match bucket_of_record(self.resource) {
@@ -53,32 +53,32 @@ impl Call<'_> {
 
     /// Whether it goes to a subject, and not to JetStream's API.
     fn is_message(&self) -> bool {
-        matches!(self.kind, Kind::Publish | Kind::Message)
+        matches!(self.kind, RequestKind::Publish | RequestKind::Message)
     }
 
     fn is_read(&self) -> bool {
-        matches!(self.kind, Kind::LeaderRead | Kind::Direct | Kind::Info | Kind::Index)
+        matches!(self.kind, RequestKind::LeaderRead | RequestKind::Direct | RequestKind::Info | RequestKind::Index)
     }
 
     /// Whether the request can be sent twice. The client chooses the names of consumers, so creating or deleting one twice
     /// is safe.
     fn repeats(&self) -> bool {
-        self.is_read() || matches!(self.kind, Kind::ConsumerCreate | Kind::ConsumerDelete)
+        self.is_read() || matches!(self.kind, RequestKind::ConsumerCreate | RequestKind::ConsumerDelete)
     }
 
-    pub(super) fn unknown(&self, doubt: Doubt) -> Unknown {
+    pub(super) fn unknown(&self, doubt: InconclusiveReply) -> Unknown {
         Unknown { op: self.op, resource: self.resource.into(), cause: doubt.cause, landing: doubt.landing }
     }
 
     /// Unknown, for a request that was not sent.
     pub(super) fn unsent(&self, cause: Cause) -> Unknown {
-        self.unknown(Doubt { cause, landing: Landing::Settled })
+        self.unknown(InconclusiveReply { cause, landing: Landing::Settled })
     }
 
     /// Unknown, for a request without a reply.
     pub(super) fn unanswered(&self, cause: Cause) -> Unknown {
         let landing = if self.is_read() { Landing::Settled } else { Landing::InFlight };
-        self.unknown(Doubt { cause, landing })
+        self.unknown(InconclusiveReply { cause, landing })
     }
 
     /// Builds the message. Only the first one has headers, because repeatable requests need none.
@@ -127,8 +127,8 @@ impl Jetstream {
     /// The error then has the reason of the last failure. Other requests are sent once.
     pub(super) fn exchange<T>(
         &self,
-        call: Call<'_>,
-        judge: impl Fn(&Message) -> Judged<T>,
+        call: OutgoingRequest<'_>,
+        judge: impl Fn(&Message) -> ReplyVerdict<T>,
     ) -> impl Future<Output = Result<T, Unknown>> {
         self.exchange_costly(call, Duration::ZERO, judge)
     }
@@ -136,19 +136,20 @@ impl Jetstream {
     /// The same for a request on which the broker may work for the time `work`. A resend would repeat that work.
     pub(super) async fn exchange_costly<T>(
         &self,
-        mut call: Call<'_>,
+        mut call: OutgoingRequest<'_>,
         work: Duration,
-        judge: impl Fn(&Message) -> Judged<T>,
+        judge: impl Fn(&Message) -> ReplyVerdict<T>,
     ) -> Result<T, Unknown> {
         let mut permit = self.permit(&call).await?;
         let (mut last_sent, (waiting, reply)) = loop {
             let sent = call.repeats().then(|| self.env().now());
-            let pending = self.desk().wait(call.by, sent.map(|sent| self.resend_after(sent + work)), Room::Answer);
-            if !self.desk().moves.holds(Held::Requests) {
+            let pending =
+                self.desk().wait(call.by, sent.map(|sent| self.resend_after(sent + work)), ReplyCapacity::Answer);
+            if !self.desk().moves.holds(HeldRequests::Requests) {
                 break (sent, pending);
             }
             drop(pending);
-            Box::pin(self.released(Held::Requests, call.by)).await.map_err(|cause| call.unsent(cause))?;
+            Box::pin(self.released(HeldRequests::Requests, call.by)).await.map_err(|cause| call.unsent(cause))?;
         };
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !self.connected() {
@@ -157,7 +158,7 @@ impl Jetstream {
         let bytes = wire_len(&call.subject, call.headers.as_ref(), &call.payload) + reply.len();
         let sent = call.message(reply.clone());
         self.hand_over(&call, &waiting, sent).await?;
-        let meter = Meter::request();
+        let meter = CostMeter::request();
         let counters = &self.desk().counters;
         counters.request(call.kind);
         add(&counters.bytes_out, bytes);
@@ -167,11 +168,11 @@ impl Jetstream {
         let mut best = None;
         loop {
             match waiting.next().await {
-                Event::Reply(message) => {
+                RequestEvent::Reply(message) => {
                     meter.received(message.length);
                     permit.received(message.length);
                     match judge(&message) {
-                        Judged::Final(result) => {
+                        ReplyVerdict::Final(result) => {
                             if let Some(sent) = last_sent {
                                 self.record_reply(call.stream(), sent);
                             }
@@ -180,13 +181,13 @@ impl Jetstream {
                                 .inspect(|_| permit.answered())
                                 .inspect_err(|unknown| permit.failed(&unknown.cause));
                         }
-                        Judged::Wait(result) => best = Some(self.told(&call, &message, result)),
+                        ReplyVerdict::Wait(result) => best = Some(self.told(&call, &message, result)),
                     }
                     if !call.repeats() {
                         waiting.end_by(self.env().now() + self.distance().allow(GRACE, 1));
                     }
                 }
-                Event::Resend => {
+                RequestEvent::Resend => {
                     let now = self.env().now();
                     // Skip the resend if the connection's queue is full.
                     if self.take_resend(call.stream())
@@ -204,7 +205,7 @@ impl Jetstream {
                         waiting.resend_at(now + RESEND / 2 + self.env().jitter(RESEND));
                     }
                 }
-                Event::Expired => {
+                RequestEvent::Expired => {
                     permit.failed(&Cause::Timeout);
                     return best.unwrap_or_else(|| {
                         add(&counters.timeouts, 1);
@@ -212,7 +213,7 @@ impl Jetstream {
                         Err(call.unanswered(Cause::Timeout))
                     });
                 }
-                Event::Failed => {
+                RequestEvent::Failed => {
                     return match best {
                         Some(answer) if !call.repeats() => answer,
                         _ => Err(call.unanswered(Cause::Disconnected)),
@@ -227,7 +228,7 @@ impl Jetstream {
     }
 
     /// Waits until the request may be sent. The wait counts against the deadline.
-    pub(super) async fn permit(&self, call: &Call<'_>) -> Result<Permit<'_>, Unknown> {
+    pub(super) async fn permit(&self, call: &OutgoingRequest<'_>) -> Result<FlowPermit<'_>, Unknown> {
         let permit = self.flow().permit(call.stream(), call.kind, call.payload.len(), call.by).await;
         permit.map_err(|cause| call.unsent(cause))
     }
@@ -235,8 +236,8 @@ impl Jetstream {
     /// Queues a message on the connection. Nothing is sent before that.
     pub(super) fn hand_over(
         &self,
-        call: &Call<'_>,
-        waiting: &Waiting<'_>,
+        call: &OutgoingRequest<'_>,
+        waiting: &PendingRequest<'_>,
         message: OutboundMessage,
     ) -> impl Future<Output = Result<(), Unknown>> {
         // This large future usually ends at its first poll. In a box, it takes no memory while the reply is awaited.
@@ -248,26 +249,31 @@ impl Jetstream {
                 }
                 return match waiting.poll(context) {
                     Poll::Pending => Poll::Pending,
-                    Poll::Ready(Event::Expired) => Poll::Ready(Err(call.unsent(Cause::Timeout))),
-                    Poll::Ready(Event::Failed) => Poll::Ready(Err(call.unsent(Cause::Disconnected))),
+                    Poll::Ready(RequestEvent::Expired) => Poll::Ready(Err(call.unsent(Cause::Timeout))),
+                    Poll::Ready(RequestEvent::Failed) => Poll::Ready(Err(call.unsent(Cause::Disconnected))),
                     // The timer fires only once, and the first send is still waiting.
-                    Poll::Ready(Event::Resend) => {
+                    Poll::Ready(RequestEvent::Resend) => {
                         waiting.resend_at(self.resend_after(self.env().now()));
                         continue;
                     }
-                    Poll::Ready(Event::Reply(_)) => continue,
+                    Poll::Ready(RequestEvent::Reply(_)) => continue,
                 };
             }
         })
     }
 
     /// Logs the server's text for an unknown. The text does not influence the result.
-    fn told<T>(&self, call: &Call<'_>, message: &Message, result: Result<T, Doubt>) -> Result<T, Unknown> {
+    fn told<T>(
+        &self,
+        call: &OutgoingRequest<'_>,
+        message: &Message,
+        result: Result<T, InconclusiveReply>,
+    ) -> Result<T, Unknown> {
         result.map_err(|doubt| {
             let unknown = call.unknown(doubt);
             let words = &message.payload[..message.payload.len().min(300)];
             tracing::debug!(%unknown, reply = %words.escape_ascii(), "answer_refused");
-            if call.kind == Kind::Publish {
+            if call.kind == RequestKind::Publish {
                 self.desk().refusals.note(call.stream(), &message.payload, self.env().now());
             }
             unknown

@@ -32,14 +32,14 @@ const RECONNECT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The servers among which a connection moves.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Roaming {
+pub(crate) enum RoamingServers {
     /// Those that its caller has listed. An announced address may be another name of the server that it leaves.
     Listed,
     /// The members of an embedded cluster, also those that were only announced.
     Members,
 }
 
-impl Roaming {
+impl RoamingServers {
     /// Dials the servers in turn, from a random one. The library would prefer the one that it has just left.
     pub(super) fn in_turn(
         self,
@@ -47,18 +47,18 @@ impl Roaming {
         env: &Env,
         is_dropped: impl Fn() -> bool + Send + Sync + 'static,
     ) -> ConnectOptions {
-        let dials = Mutex::new(Dials { next: env.random() as usize, ..Dials::default() });
+        let dials = Mutex::new(DialCount { next: env.random() as usize, ..DialCount::default() });
         let env = env.clone();
         options.reconnect_to_server_callback(move |mut pool, greeting| {
-            pool.retain(|server| self == Roaming::Members || !server.is_discovered);
-            let dial = dials.lock().choose(pool.len(), greeting).and_then(|Dial { index, failed_rounds }| {
+            pool.retain(|server| self == RoamingServers::Members || !server.is_discovered);
+            let dial = dials.lock().choose(pool.len(), greeting).and_then(|DialAttempt { index, failed_rounds }| {
                 let delay = match (self, failed_rounds) {
                     // The connection's usual delay applies.
                     (_, 0) => None,
                     // The library's own choice includes the announced servers.
-                    (Roaming::Listed, _) => return None,
-                    (Roaming::Members, _) if is_dropped() => Some(Duration::MAX),
-                    (Roaming::Members, _) => Some(env.jitter(SPREAD * failed_rounds.min(SLOWDOWN_MAX) as u32)),
+                    (RoamingServers::Listed, _) => return None,
+                    (RoamingServers::Members, _) if is_dropped() => Some(Duration::MAX),
+                    (RoamingServers::Members, _) => Some(env.jitter(SPREAD * failed_rounds.min(SLOWDOWN_MAX) as u32)),
                 };
                 Some(ReconnectToServer { addr: pool[index].addr.clone(), delay })
             });
@@ -70,14 +70,14 @@ impl Roaming {
     pub(super) async fn run(self, env: Env, client: Client, addresses: Vec<ServerAddr>, stalled: Arc<Notify>) {
         let leave = leave_stalled(&env, &client, &stalled);
         match self {
-            Roaming::Listed => leave.await,
-            Roaming::Members => _ = tokio::join!(leave, remember_members(&env, &client, addresses)),
+            RoamingServers::Listed => leave.await,
+            RoamingServers::Members => _ = tokio::join!(leave, remember_members(&env, &client, addresses)),
         }
     }
 }
 
 /// One attempt to connect.
-struct Dial {
+struct DialAttempt {
     /// The place of its address.
     index: usize,
     /// How often all addresses have failed since the last connection.
@@ -86,21 +86,21 @@ struct Dial {
 
 /// Counts the dials since the last connection. The library's own counts leave out a name that does not resolve.
 #[derive(Default)]
-struct Dials {
+struct DialCount {
     next: usize,
     failed: usize,
     /// The ids of the server and the client in the last connection.
     connection: (String, u64),
 }
 
-impl Dials {
-    fn choose(&mut self, addresses: usize, last: ServerInfo) -> Option<Dial> {
+impl DialCount {
+    fn choose(&mut self, addresses: usize, last: ServerInfo) -> Option<DialAttempt> {
         let connection = (last.server_id, last.client_id);
         self.failed = if connection == self.connection { self.failed + 1 } else { 0 };
         self.next = self.next.wrapping_add(1);
         self.connection = connection;
         let failed_rounds = self.failed.checked_div(addresses)?;
-        Some(Dial { index: self.next % addresses, failed_rounds })
+        Some(DialAttempt { index: self.next % addresses, failed_rounds })
     }
 }
 
@@ -129,22 +129,22 @@ async fn leave_stalled(env: &Env, client: &Client, stalled: &Notify) {
         let began = env.now();
         let pause = match env.within(began + STALLED_AFTER, leave_server(env, client)).await {
             Ok(None) => return,
-            Ok(Some(Departure::Stayed)) => STAY_WITHOUT_OTHERS,
+            Ok(Some(ServerDeparture::Stayed)) => STAY_WITHOUT_OTHERS,
             // After the deadline, the connection goes on dialling.
-            Ok(Some(Departure::Moved)) | Err(_) => STALLED_AFTER,
+            Ok(Some(ServerDeparture::Moved)) | Err(_) => STALLED_AFTER,
         };
         env.sleep_until(began + pause).await;
     }
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Departure {
+enum ServerDeparture {
     Moved,
     Stayed,
 }
 
 /// Reconnects until another server greets, or an address has failed. `None` if the connection is closed.
-async fn leave_server(env: &Env, client: &Client) -> Option<Departure> {
+async fn leave_server(env: &Env, client: &Client) -> Option<ServerDeparture> {
     let failed_dials = |pool: &[Server]| pool.iter().map(|server| server.failed_attempts).sum::<usize>();
     let stalled_id = client.server_info().server_id;
     let pool = client.server_pool().await.ok()?;
@@ -155,7 +155,7 @@ async fn leave_server(env: &Env, client: &Client) -> Option<Departure> {
             env.sleep(RECONNECT_POLL_INTERVAL).await;
             let greeting = client.server_info();
             if greeting.server_id != stalled_id {
-                return Some(Departure::Moved);
+                return Some(ServerDeparture::Moved);
             }
             if greeting.client_id != left_id {
                 break;
@@ -165,7 +165,7 @@ async fn leave_server(env: &Env, client: &Client) -> Option<Departure> {
             break;
         }
     }
-    Some(Departure::Stayed)
+    Some(ServerDeparture::Stayed)
 }
 
 #[cfg(test)]
@@ -203,11 +203,11 @@ mod tests {
         let ((down, serving), (also_down, also_serving)) = tokio::join!(server("b", 200), server("c", 300));
         drop((serving, also_serving));
         tokio::task::yield_now().await;
-        let options = Roaming::Listed.in_turn(ConnectOptions::new().retry_on_initial_connect(), &env, || false);
+        let options = RoamingServers::Listed.in_turn(ConnectOptions::new().retry_on_initial_connect(), &env, || false);
         let client = options.connect(&[address, down, also_down][..]).await.unwrap();
         client.flush().await.unwrap();
         let departure = env.within(env.now() + STALLED_AFTER * 6, leave_server(&env, &client)).await.unwrap();
-        assert_eq!((departure, client.server_info().client_id), (Some(Departure::Stayed), 101));
+        assert_eq!((departure, client.server_info().client_id), (Some(ServerDeparture::Stayed), 101));
     }
 
     #[tokio::test]
@@ -215,7 +215,7 @@ mod tests {
         let env = Env::seeded(1);
         let servers = tokio::join!(server("a", 100), server("a", 200), server("a", 300), server("b", 400));
         let addresses = [&servers.0, &servers.1, &servers.2, &servers.3].map(|(address, _)| address.clone());
-        let options = Roaming::Listed.in_turn(ConnectOptions::new().retain_servers_order(), &env, || false);
+        let options = RoamingServers::Listed.in_turn(ConnectOptions::new().retain_servers_order(), &env, || false);
         let client = options.connect(&addresses[..]).await.unwrap();
         for _ in 0..4 {
             let left = client.server_info().server_id;
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn dials_go_round_and_count_the_failed_rounds_until_a_connection_succeeds() {
-        let mut dials = Dials::default();
+        let mut dials = DialCount::default();
         let after = |client_id| {
             let dial = dials.choose(2, ServerInfo { client_id, ..ServerInfo::default() }).unwrap();
             (dial.index, dial.failed_rounds)

@@ -5,14 +5,14 @@
 use async_nats::Message;
 use bytes::Bytes;
 use coordproto::answer::Unknown;
-use coordproto::api::Judged;
-use coordproto::api::lasting::{self, Lasting};
-use coordproto::api::requests::{self, StreamConfig, Verb};
-use coordproto::api::verdict::{self, Created};
+use coordproto::jetstream::ReplyVerdict;
+use coordproto::jetstream::lasting::{self, LastingRefusal};
+use coordproto::jetstream::requests::{self, ApiVerb, StreamConfig};
+use coordproto::jetstream::verdict::{self, StreamCreation};
 
 use super::connection::Jetstream;
-use super::counters::Kind;
-use super::request::{Call, status};
+use super::counters::RequestKind;
+use super::request::{OutgoingRequest, status};
 use crate::env::Instant;
 
 impl Jetstream {
@@ -23,7 +23,7 @@ impl Jetstream {
     /// Unknown if there is no reply from a leader.
     pub async fn purge(&self, stream: &str, filter: &str, through: Option<u64>, by: Instant) -> Result<u64, Unknown> {
         let body = self.desk().carve(|into| requests::purge(into, filter, through));
-        self.change((Kind::Purge, Verb::Purge, "purge"), stream, body, by, |message| {
+        self.change((RequestKind::Purge, ApiVerb::Purge, "purge"), stream, body, by, |message| {
             verdict::purge(status(message), &message.payload)
         })
         .await
@@ -34,21 +34,21 @@ impl Jetstream {
     ///
     /// # Errors
     /// Unknown if there is no reply, or the broker refuses; the log has the broker's text.
-    pub async fn create_stream(&self, config: &StreamConfig, by: Instant) -> Result<Created, Unknown> {
+    pub async fn create_stream(&self, config: &StreamConfig, by: Instant) -> Result<StreamCreation, Unknown> {
         let body = requests::stream_config(config).into();
-        self.change((Kind::StreamCreate, Verb::Create, "create stream"), &config.name, body, by, |message| {
+        self.change((RequestKind::StreamCreate, ApiVerb::Create, "create stream"), &config.name, body, by, |message| {
             verdict::create(status(message), &message.payload)
         })
         .await
     }
 
-    /// Replaces a stream's configuration. Start from [`coordproto::api::Info::config`].
+    /// Replaces a stream's configuration. Start from [`coordproto::jetstream::StreamInfo::config`].
     ///
     /// # Errors
     /// As [`Jetstream::create_stream`].
     pub async fn update_stream(&self, config: &StreamConfig, by: Instant) -> Result<(), Unknown> {
         let body = requests::stream_config(config).into();
-        self.change((Kind::StreamUpdate, Verb::Update, "update stream"), &config.name, body, by, |message| {
+        self.change((RequestKind::StreamUpdate, ApiVerb::Update, "update stream"), &config.name, body, by, |message| {
             verdict::update(status(message), &message.payload)
         })
         .await
@@ -59,8 +59,8 @@ impl Jetstream {
         &self,
         config: &StreamConfig,
         by: Instant,
-    ) -> Result<Option<Lasting>, Unknown> {
-        self.configure((Kind::StreamCreate, Verb::Create, "create stream"), config, by, verdict::create).await
+    ) -> Result<Option<LastingRefusal>, Unknown> {
+        self.configure((RequestKind::StreamCreate, ApiVerb::Create, "create stream"), config, by, verdict::create).await
     }
 
     /// As [`Jetstream::update_stream`], but returns a refusal that lasts.
@@ -68,22 +68,22 @@ impl Jetstream {
         &self,
         config: &StreamConfig,
         by: Instant,
-    ) -> Result<Option<Lasting>, Unknown> {
-        self.configure((Kind::StreamUpdate, Verb::Update, "update stream"), config, by, verdict::update).await
+    ) -> Result<Option<LastingRefusal>, Unknown> {
+        self.configure((RequestKind::StreamUpdate, ApiVerb::Update, "update stream"), config, by, verdict::update).await
     }
 
     async fn configure<T>(
         &self,
-        what: (Kind, Verb, &'static str),
+        what: (RequestKind, ApiVerb, &'static str),
         config: &StreamConfig,
         by: Instant,
-        judge: fn(Option<u16>, &[u8]) -> Judged<T>,
-    ) -> Result<Option<Lasting>, Unknown> {
+        judge: fn(Option<u16>, &[u8]) -> ReplyVerdict<T>,
+    ) -> Result<Option<LastingRefusal>, Unknown> {
         let judge = |message: &Message| match judge(status(message), &message.payload) {
-            Judged::Final(result) => Judged::Final(result.map(|_| None)),
-            Judged::Wait(result) => match lasting::refusal(config, &message.payload) {
-                Some(refusal) => Judged::Wait(Ok(Some(refusal))),
-                None => Judged::Wait(result.map(|_| None)),
+            ReplyVerdict::Final(result) => ReplyVerdict::Final(result.map(|_| None)),
+            ReplyVerdict::Wait(result) => match lasting::refusal(config, &message.payload) {
+                Some(refusal) => ReplyVerdict::Wait(Ok(Some(refusal))),
+                None => ReplyVerdict::Wait(result.map(|_| None)),
             },
         };
         self.change(what, &config.name, requests::stream_config(config).into(), by, judge).await
@@ -95,9 +95,13 @@ impl Jetstream {
     /// As [`Jetstream::purge`].
     pub async fn delete_stream(&self, stream: &str, by: Instant) -> Result<bool, Unknown> {
         let deleted = self
-            .change((Kind::StreamDelete, Verb::Delete, "delete stream"), stream, Bytes::new(), by, |message| {
-                verdict::delete_stream(status(message), &message.payload)
-            })
+            .change(
+                (RequestKind::StreamDelete, ApiVerb::Delete, "delete stream"),
+                stream,
+                Bytes::new(),
+                by,
+                |message| verdict::delete_stream(status(message), &message.payload),
+            )
             .await?;
         self.forget(stream);
         Ok(deleted)
@@ -105,14 +109,14 @@ impl Jetstream {
 
     async fn change<T>(
         &self,
-        (kind, verb, op): (Kind, Verb, &'static str),
+        (kind, verb, op): (RequestKind, ApiVerb, &'static str),
         stream: &str,
         payload: Bytes,
         by: Instant,
-        judge: impl Fn(&Message) -> Judged<T>,
+        judge: impl Fn(&Message) -> ReplyVerdict<T>,
     ) -> Result<T, Unknown> {
         let subject = self.subject(op, stream, |into| requests::stream_subject(into, verb, stream))?;
-        let call = Call { kind, op, resource: stream, subject, headers: None, payload, by };
+        let call = OutgoingRequest { kind, op, resource: stream, subject, headers: None, payload, by };
         self.exchange(call, judge).await
     }
 }

@@ -4,16 +4,16 @@
 
 use async_nats::{Message, Subject};
 use coordproto::answer::{Landing, Unknown};
-use coordproto::api::direct::{self, Found};
-use coordproto::api::requests::{self, DRAIN_BYTES, Verb};
-use coordproto::api::verdict::{Doubt, Judged};
+use coordproto::jetstream::direct::{self, DirectRecord};
+use coordproto::jetstream::requests::{self, ApiVerb, DRAIN_BYTES};
+use coordproto::jetstream::verdict::{InconclusiveReply, ReplyVerdict};
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, try_join_all};
 
-use super::batch_get::{Record, pairs};
+use super::batch_get::{StreamRecord, pairs};
 use super::connection::Jetstream;
-use super::counters::Kind;
-use super::request::{Call, status};
+use super::counters::RequestKind;
+use super::request::{OutgoingRequest, status};
 use crate::env::Instant;
 
 const OP: &str = "read by sequence";
@@ -41,22 +41,22 @@ impl Jetstream {
         after: u64,
         most: usize,
         by: Instant,
-    ) -> Result<Vec<Record>, Unknown> {
-        let subject = self.subject(OP, stream, |into| requests::stream_subject(into, Verb::DirectGet, stream))?;
+    ) -> Result<Vec<StreamRecord>, Unknown> {
+        let subject = self.subject(OP, stream, |into| requests::stream_subject(into, ApiVerb::DirectGet, stream))?;
         walk(after, |read| read < most && self.env().now() < by, |after| self.next_one(stream, &subject, after)).await
     }
 
     /// The first records after sequence `after`, with none left out. It asks for each sequence up to `last` at once.
-    pub(crate) async fn next_each(&self, stream: &str, after: u64, last: u64) -> Result<Vec<Record>, Unknown> {
-        let subject = self.subject(OP, stream, |into| requests::stream_subject(into, Verb::DirectGet, stream))?;
+    pub(crate) async fn next_each(&self, stream: &str, after: u64, last: u64) -> Result<Vec<StreamRecord>, Unknown> {
+        let subject = self.subject(OP, stream, |into| requests::stream_subject(into, ApiVerb::DirectGet, stream))?;
         let replies = Vec::from_iter((after..last).map(|after| self.next_one(stream, &subject, after)));
         Ok(chain(after, try_join_all(replies).await?))
     }
 
-    async fn next_one(&self, stream: &str, subject: &Subject, after: u64) -> Result<Option<Record>, Unknown> {
+    async fn next_one(&self, stream: &str, subject: &Subject, after: u64) -> Result<Option<StreamRecord>, Unknown> {
         let payload = self.desk().carve(|into| requests::next_one(into, after));
-        let call = Call {
-            kind: Kind::Direct,
+        let call = OutgoingRequest {
+            kind: RequestKind::Direct,
             op: OP,
             resource: stream,
             subject: subject.clone(),
@@ -66,7 +66,7 @@ impl Jetstream {
         };
         let judge = |message: &Message| {
             let headers = message.headers.as_ref().into_iter().flat_map(pairs);
-            let record = |Found { subject, revision, time, marker, .. }: Found<'_>| Record {
+            let record = |DirectRecord { subject, revision, time, marker, .. }: DirectRecord<'_>| StreamRecord {
                 subject: subject.into(),
                 revision,
                 time,
@@ -74,8 +74,8 @@ impl Jetstream {
                 marker,
             };
             match direct::next_one((stream, after), status(message), message.description.as_deref(), headers) {
-                Ok(found) => Judged::Final(Ok(found.map(record))),
-                Err(cause) => Judged::Wait(Err(Doubt { cause, landing: Landing::Settled })),
+                Ok(found) => ReplyVerdict::Final(Ok(found.map(record))),
+                Err(cause) => ReplyVerdict::Wait(Err(InconclusiveReply { cause, landing: Landing::Settled })),
             }
         };
         self.exchange(call, judge).await
@@ -83,8 +83,8 @@ impl Jetstream {
 }
 
 /// Links the replies for `after` and the following sequences. It ends where a stale replica has answered.
-fn chain(after: u64, replies: Vec<Option<Record>>) -> Vec<Record> {
-    let mut records: Vec<Record> = Vec::new();
+fn chain(after: u64, replies: Vec<Option<StreamRecord>>) -> Vec<StreamRecord> {
+    let mut records: Vec<StreamRecord> = Vec::new();
     for (asked, reply) in (after..).zip(replies) {
         if records.last().map_or(after, |record| record.revision) == asked {
             records.extend(reply);
@@ -93,7 +93,7 @@ fn chain(after: u64, replies: Vec<Option<Record>>) -> Vec<Record> {
     records
 }
 
-fn bytes(records: &[Record]) -> usize {
+fn bytes(records: &[StreamRecord]) -> usize {
     records.iter().map(|record| record.subject.len() + record.value.len()).sum()
 }
 
@@ -102,9 +102,9 @@ async fn read_range<F>(
     [mut after, end]: [u64; 2],
     most: usize,
     next: &impl Fn(u64) -> F,
-) -> Result<Vec<Record>, Unknown>
+) -> Result<Vec<StreamRecord>, Unknown>
 where
-    F: Future<Output = Result<Option<Record>, Unknown>>,
+    F: Future<Output = Result<Option<StreamRecord>, Unknown>>,
 {
     let mut records = Vec::new();
     while after < end && records.len() < most && bytes(&records) < RANGE_BYTES * EXCESS {
@@ -116,7 +116,7 @@ where
 }
 
 /// How many sequences a range should have, if its records are like these.
-fn range_width(recent: &[Record]) -> u64 {
+fn range_width(recent: &[StreamRecord]) -> u64 {
     let mut distances = Vec::from_iter(recent.windows(2).map(|two| two[1].revision - two[0].revision));
     distances.sort_unstable();
     let records = (RANGE_BYTES * recent.len() / bytes(recent).max(1)).clamp(1, RANGE_RECORDS);
@@ -127,9 +127,9 @@ async fn walk<F>(
     after: u64,
     wants_more: impl Fn(usize) -> bool,
     next: impl Fn(u64) -> F,
-) -> Result<Vec<Record>, Unknown>
+) -> Result<Vec<StreamRecord>, Unknown>
 where
-    F: Future<Output = Result<Option<Record>, Unknown>>,
+    F: Future<Output = Result<Option<StreamRecord>, Unknown>>,
 {
     let mut page = Vec::new();
     let mut earlier = 0;
@@ -182,7 +182,7 @@ mod tests {
             asked.set(asked.get() + 1);
             let found =
                 stored.get(stored.partition_point(|at| *at <= after)).filter(|_| !asked.get().is_multiple_of(stale));
-            let record = |&revision| Record {
+            let record = |&revision| StreamRecord {
                 subject: "s".into(),
                 revision,
                 time: jiff::Timestamp::UNIX_EPOCH,
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn chain_passes_a_replaced_sequence_and_ends_at_a_stale_reply() {
         let time = jiff::Timestamp::UNIX_EPOCH;
-        let record = |revision| Record { subject: "k".into(), revision, time, value: "v".into(), marker: None };
+        let record = |revision| StreamRecord { subject: "k".into(), revision, time, value: "v".into(), marker: None };
         let replies = [Some(11), Some(13), Some(13), Some(14), None, Some(16)].map(|reply| reply.map(record));
         assert_eq!(Vec::from_iter(chain(10, replies.into()).iter().map(|record| record.revision)), [11, 13, 14]);
     }

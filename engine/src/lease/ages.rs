@@ -3,25 +3,25 @@
 //! A clock that jumps ahead deletes live records, so a missing one proves nothing for a TTL. One that jumps back keeps dead
 //! records, so this process purges them after a TTL. See `docs/internals/leases.md`. Tests: `engine/tests/engine/clocks.rs`.
 
-use coordproto::clock::{MARGIN, Span};
-use coordproto::key::Filter;
+use coordproto::clock::{ClockRange, MARGIN};
+use coordproto::key::KeyFilter;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
-use super::clock::Steps;
+use super::clock::ClockSteps;
 use super::{Leases, LeasesInner};
-use crate::clocks::{DRIFT, Reading};
+use crate::clocks::{ClockReading, DRIFT};
 use crate::env::Instant;
 use crate::store::{Bucket, Store};
 use crate::tasks;
 
 /// What the readings of the bucket `leases` have shown.
 #[derive(Default)]
-pub(super) struct Ages(Mutex<State>);
+pub(super) struct ObservedAges(Mutex<AgeReadings>);
 
 #[derive(Default)]
-struct State {
-    steps: Steps,
+struct AgeReadings {
+    steps: ClockSteps,
     last_seq: u64,
     restarts: u64,
     /// Until when a holder may still work although its record is gone.
@@ -46,7 +46,7 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// Takes the leader's clock and last sequence from an index or a listing, and the latest time of the listed records.
-    pub(super) fn follow_ages(&self, reading: Reading, last_seq: u64, written: Option<Timestamp>) {
+    pub(super) fn follow_ages(&self, reading: ClockReading, last_seq: u64, written: Option<Timestamp>) {
         let state = &mut *self.ages.0.lock();
         let now = reading.received;
         let restarts = self.leases.notes().restarts();
@@ -64,7 +64,8 @@ impl<B: Bucket> LeasesInner<B> {
         state.steps = steps;
         state.last_seq = last_seq.max(state.last_seq);
         // A machine that slept beside its only broker has merely missed the time.
-        let has_slept = || self.leases.replicas() == 1 && reading.at(now).is_within(MARGIN, Span::at(self.env.wall()));
+        let has_slept =
+            || self.leases.replicas() == 1 && reading.at(now).is_within(MARGIN, ClockRange::at(self.env.wall()));
         if step.is_positive() && !has_slept() {
             tracing::warn!(ahead_s = step.as_secs_f64(), "broker_clock_jumped");
             self.deadlines_of("node").jumped(reading.clock);
@@ -74,13 +75,13 @@ impl<B: Bucket> LeasesInner<B> {
             state.jumped = Some(now);
         }
         let is_future = |written| {
-            let ahead = Span::at(written).ahead_of(reading.at(now));
+            let ahead = ClockRange::at(written).ahead_of(reading.at(now));
             ahead.is_positive() && ahead.unsigned_abs() > MARGIN
         };
         if let Some((through, _)) = state.overdue.take_if(|(through, at)| *at <= now && *through <= last_seq) {
             let leases = self.leases.clone();
             tasks::detach(async move {
-                match leases.purge_all(&Filter::every(), through).await {
+                match leases.purge_all(&KeyFilter::every(), through).await {
                     Ok(()) => tracing::info!(through, "overdue_leases_purged"),
                     // The next listing finds the records again.
                     Err(unknown) => tracing::debug!(%unknown, "lapsed_lease_not_released"),

@@ -18,8 +18,8 @@ use std::time::Duration;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::Key;
 use coordproto::lease::KnownVersion;
-use coordproto::listing::Version;
-use coordproto::record::token_base::{self, BaseRecord, START_MAX, Term, TermState};
+use coordproto::listing::KeyVersion;
+use coordproto::record::token_base::{self, BaseRecord, LeaderTerm, START_MAX, TermState};
 use coordproto::slot::Slot;
 use futures_util::future::try_join;
 use parking_lot::Mutex;
@@ -27,11 +27,11 @@ use parking_lot::Mutex;
 use super::ROUNDS;
 use super::held::SendTime;
 use crate::broadcast::Broadcast;
-use crate::election;
 use crate::env::{Env, Instant};
+use crate::failover;
 use crate::priority::Priority;
-use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, Expect, Put, Write};
+use crate::store::modify::{FirstRequest, ModifyStep, modify};
+use crate::store::{Bucket, ExpectedRevision, PutAnswer, WriteContent};
 
 /// How long a check lasts. A bucket that loses writes is away for longer, and a restore waits this long.
 pub const CHECK_LIFETIME: Duration = Duration::from_secs(1);
@@ -51,7 +51,7 @@ pub(super) struct TokenBase<B> {
     /// Counts the losses of the connection.
     link: Broadcast,
     /// `None` before the first opening.
-    last_opening: Mutex<Option<Opening>>,
+    last_opening: Mutex<Option<BaseOpening>>,
     openings_begun: AtomicU64,
     /// Held by the caller that opens the base, so that concurrent claims share its result.
     opening_lock: tokio::sync::Mutex<()>,
@@ -61,11 +61,11 @@ pub(super) struct TokenBase<B> {
 
 /// What the last opening has found, and the checks since.
 #[derive(Clone)]
-struct Opening {
+struct BaseOpening {
     number: u64,
     base: u64,
     ceiling: u64,
-    term: Arc<Term>,
+    term: Arc<LeaderTerm>,
     opened: SendTime,
     checked: SendTime,
     /// Whether a check has found another term or base.
@@ -75,7 +75,7 @@ struct Opening {
     restarts: u64,
 }
 
-impl Opening {
+impl BaseOpening {
     fn covers(&self, revision: u64) -> bool {
         self.base.saturating_add(revision) <= self.ceiling
     }
@@ -111,18 +111,18 @@ impl<B: Bucket> TokenBase<B> {
         self.link.losses()
     }
 
-    fn lasts(&self, opening: &Opening) -> bool {
+    fn lasts(&self, opening: &BaseOpening) -> bool {
         !opening.is_outdated
             && opening.opened.elapsed(self.env()) < self.opening_lifetime
             && opening.connection_losses == self.link.losses()
             && opening.restarts == self.bucket.notes().restarts()
     }
 
-    fn is_checked(&self, opening: &Opening) -> bool {
+    fn is_checked(&self, opening: &BaseOpening) -> bool {
         self.lasts(opening) && opening.checked.elapsed(self.env()) < CHECK_LIFETIME
     }
 
-    fn opening_if(&self, is_enough: impl Fn(&Opening) -> bool) -> Option<Opening> {
+    fn opening_if(&self, is_enough: impl Fn(&BaseOpening) -> bool) -> Option<BaseOpening> {
         self.last_opening.lock().as_ref().filter(|opening| is_enough(opening)).cloned()
     }
 
@@ -164,7 +164,7 @@ impl<B: Bucket> TokenBase<B> {
     /// Whether the claim that was stored under `base` at `revision` may be granted. If not, the base has changed.
     pub(super) async fn confirms(self: &Arc<Self>, base: u64, revision: u64) -> Result<bool, Unknown> {
         let begun = self.openings_begun.load(Ordering::SeqCst);
-        let decides = |opening: &Opening| {
+        let decides = |opening: &BaseOpening| {
             // An opening that began after the write needs no lifetime, because a base never returns.
             let is_after_write = opening.number > begun;
             match opening.base.cmp(&base) {
@@ -191,7 +191,7 @@ impl<B: Bucket> TokenBase<B> {
     /// Starts a check in the background, if the last one will end soon and none is under way.
     pub(super) fn refresh_check(self: &Arc<Self>) {
         let now = self.env().now();
-        let is_due = |opening: &Opening| now.since(opening.checked.at) >= CHECK_INTERVAL && self.lasts(opening);
+        let is_due = |opening: &BaseOpening| now.since(opening.checked.at) >= CHECK_INTERVAL && self.lasts(opening);
         let Some(opening) = self.opening_if(is_due) else { return };
         let Ok(under_way) = self.check_lock.clone().try_lock_owned() else { return };
         let this = self.clone();
@@ -208,7 +208,7 @@ impl<B: Bucket> TokenBase<B> {
         drop(self.check_lock.lock().await);
     }
 
-    async fn check(&self, opening: Opening) -> Result<(), Unknown> {
+    async fn check(&self, opening: BaseOpening) -> Result<(), Unknown> {
         let sent = SendTime::now(self.env());
         // A later reply would be of no use.
         let by = sent.at + CHECK_LIFETIME;
@@ -231,7 +231,11 @@ impl<B: Bucket> TokenBase<B> {
     }
 
     /// The last opening if it `is_enough`. Otherwise a new one, whose base is at least `base_min`.
-    async fn open_unless(&self, base_min: u64, is_enough: impl Fn(&Opening) -> bool) -> Result<Opening, Unknown> {
+    async fn open_unless(
+        &self,
+        base_min: u64,
+        is_enough: impl Fn(&BaseOpening) -> bool,
+    ) -> Result<BaseOpening, Unknown> {
         if let Some(opening) = self.opening_if(&is_enough) {
             return Ok(opening);
         }
@@ -252,7 +256,7 @@ impl<B: Bucket> TokenBase<B> {
     }
 
     /// Reads the base by a quorum. It stores a new one after a change of the term, and raises a ceiling that is near.
-    async fn open(&self, base_min: u64, by: Instant) -> Result<Opening, Unknown> {
+    async fn open(&self, base_min: u64, by: Instant) -> Result<BaseOpening, Unknown> {
         if base_min > START_MAX {
             return Err(self.unknown(Cause::undecodable("a lease has a token too close to 2^53")));
         }
@@ -260,7 +264,7 @@ impl<B: Bucket> TokenBase<B> {
         let opened = SendTime::now(self.env());
         let connection_losses = self.link.losses();
         let earlier = self.last_opening.lock().clone();
-        let read = election::by_quorum(async { self.epochs.read(&self.key, by).await });
+        let read = failover::by_quorum(async { self.epochs.read(&self.key, by).await });
         let (mut stored, mut observed) = try_join(Box::pin(read), self.describe(by)).await?;
         let mut is_behind_barrier = false;
         for _ in 0..ROUNDS {
@@ -285,7 +289,7 @@ impl<B: Bucket> TokenBase<B> {
             };
             if let Some(next) = &next {
                 let revision = stored.as_ref().map_or(0, |version| version.revision);
-                if let Put::Conflict(other) = self.store(next, revision).await? {
+                if let PutAnswer::Conflict(other) = self.store(next, revision).await? {
                     // The rival may have seen a later term.
                     stored = other;
                     is_behind_barrier = false;
@@ -296,7 +300,7 @@ impl<B: Bucket> TokenBase<B> {
                 }
             }
             let BaseRecord { base, ceiling, .. } = next.unwrap_or(record);
-            return Ok(Opening {
+            return Ok(BaseOpening {
                 number,
                 base,
                 ceiling,
@@ -311,12 +315,12 @@ impl<B: Bucket> TokenBase<B> {
         Err(self.unknown(Cause::Contended { rounds: ROUNDS }))
     }
 
-    /// The bucket's term. Within [`election::wait`], it waits for a connection as a read does.
+    /// The bucket's term. Within [`failover::wait`], it waits for a connection as a read does.
     async fn describe(&self, by: Instant) -> Result<TermState, Unknown> {
         let mut waits = 0;
         loop {
             match self.bucket.term(by).await {
-                Err(unknown) if election::should_retry(self.env(), &unknown) && self.env().now() < by => {}
+                Err(unknown) if failover::should_retry(self.env(), &unknown) && self.env().now() < by => {}
                 answer => return answer,
             }
             crate::store::back_off(self.env(), waits, 0).await;
@@ -333,8 +337,8 @@ impl<B: Bucket> TokenBase<B> {
         Ok(observed)
     }
 
-    async fn store(&self, record: &BaseRecord, revision: u64) -> Result<Put, Unknown> {
-        match self.epochs.put(&self.key, Write::Value(record.encode()), Expect::At(revision)).await {
+    async fn store(&self, record: &BaseRecord, revision: u64) -> Result<PutAnswer, Unknown> {
+        match self.epochs.put(&self.key, WriteContent::Value(record.encode()), ExpectedRevision::At(revision)).await {
             Ok(put) => Ok(put),
             // A base that is stored late harms no claim, so nothing is in doubt for the caller.
             Err(Error::Unknown(unknown)) => Err(self.unknown(unknown.cause)),
@@ -343,7 +347,7 @@ impl<B: Bucket> TokenBase<B> {
     }
 
     /// Only a new handle creates a missing record, because the store may need a migration first.
-    fn decode(&self, stored: Option<&Version>) -> Result<BaseRecord, Unknown> {
+    fn decode(&self, stored: Option<&KeyVersion>) -> Result<BaseRecord, Unknown> {
         let value = stored.and_then(|version| version.value.as_deref());
         let value = value.ok_or_else(|| self.unknown(Cause::BucketLost(self.epochs.name().into())))?;
         BaseRecord::decode(value).map_err(|cause| self.unknown(cause))
@@ -363,9 +367,9 @@ pub async fn raise_bases<B: Bucket>(epochs: &B, floor: u64) -> Result<(), Error>
     for slot in token_base::SLOTS {
         let raise = |stored: Option<&bytes::Bytes>| {
             let record = stored.map_or_else(|| Ok(BaseRecord::above(floor)), |value| BaseRecord::decode(value))?;
-            Ok(Step::Put(Write::Value(record.raised_to(floor).encode()), ()))
+            Ok(ModifyStep::Put(WriteContent::Value(record.raised_to(floor).encode()), ()))
         };
-        modify(epochs, &token_base::key(slot), Begin::Reading, ("raise base", slot.name), raise).await?;
+        modify(epochs, &token_base::key(slot), FirstRequest::Reading, ("raise base", slot.name), raise).await?;
     }
     Ok(())
 }

@@ -14,18 +14,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
-use coordproto::api::ages::Ages;
-use coordproto::record::lease::{LeaseRecord, Under};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::record::lease::{BoundPresence, LeaseRecord};
 use coordproto::slot::broken_rule;
 
 use super::held::LastWrite;
-use super::{Claim, ClaimMode, Lease, LeaseRequest, LeaseState, Leases, LeasesInner};
+use super::{ClaimMode, LeaseClaim, LeaseRequest, LeaseState, Leases, LeasesInner, Tenure};
 use crate::store::{Bucket, Store};
 
 /// The link from a seat to the presence under which it was claimed.
 #[derive(Debug)]
 pub(super) struct PresenceBinding {
-    presence: Lease,
+    presence: Tenure,
     /// Set before the first write that binds the seat is sent.
     terms: OnceLock<BindingTerms>,
     /// Whether the presence counts this seat as one that may still work.
@@ -35,7 +35,7 @@ pub(super) struct PresenceBinding {
 /// What a bound seat's record says about its binding.
 #[derive(Clone, Copy, Debug)]
 struct BindingTerms {
-    ages: Ages,
+    ages: BucketAges,
     /// An acknowledged revision of the presence. A reader that finds a lower one knows that its read is stale.
     since: u64,
 }
@@ -56,13 +56,13 @@ impl BindingTerms {
     }
 }
 
-impl Lease {
+impl Tenure {
     fn terms(&self) -> Option<BindingTerms> {
         self.0.binding.get()?.terms.get().copied()
     }
 
     /// The presence that this seat ends with. It is set once the first binding write may have been sent.
-    pub(crate) fn presence(&self) -> Option<&Lease> {
+    pub(crate) fn presence(&self) -> Option<&Tenure> {
         self.0.binding.get().filter(|binding| binding.terms.get().is_some()).map(|binding| &binding.presence)
     }
 
@@ -95,13 +95,13 @@ impl<S: Store> Leases<S> {
         let refuse = |rule: String| BadArgument::new("seat_ttl", format!("{seat_ttl:?}"), rule);
         let too_short =
             || refuse(format!("whole milliseconds, and at least four times the lease TTL of {lease_ttl:?}"));
-        let ages = Ages::new(lease_ttl, seat_ttl).ok_or_else(too_short)?;
+        let ages = BucketAges::new(lease_ttl, seat_ttl).ok_or_else(too_short)?;
         if let Some(rule) = broken_rule(seat_ttl) {
             return Err(refuse(rule).into());
         }
         leases.raise_age(ages).await?;
         // Reads the stream's description, because this process learns the new age only from that.
-        leases.standing(leases.deadline()).await?;
+        leases.stream_state(leases.deadline()).await?;
         Ok(())
     }
 
@@ -113,20 +113,20 @@ impl<S: Store> Leases<S> {
     /// As [`Leases::claim`], for a seat. In a fleet that [binds its seats](Leases::bind_seats), its next renewal binds
     /// it.
     ///
-    /// It then ends with `presence`, and needs a renewal only three times in its [seat TTL](Lease::seat_ttl).
+    /// It then ends with `presence`, and needs a renewal only three times in its [seat TTL](Tenure::seat_ttl).
     ///
     /// # Errors
     /// As [`Leases::claim`], a resource that is no seat, or a lease that is no presence of the same owner.
-    pub async fn claim_under(&self, presence: &Lease, terms: &LeaseRequest) -> Result<Claim, Error> {
+    pub async fn claim_under(&self, presence: &Tenure, terms: &LeaseRequest) -> Result<LeaseClaim, Error> {
         self.claim_under_as(presence, terms, ClaimMode::Own).await
     }
 
     pub(crate) async fn claim_under_as(
         &self,
-        presence: &Lease,
+        presence: &Tenure,
         terms: &LeaseRequest,
         mode: ClaimMode,
-    ) -> Result<Claim, Error> {
+    ) -> Result<LeaseClaim, Error> {
         if terms.resource.class() != "seat" {
             return Err(BadArgument::new("resource", terms.resource.name(), "only a seat can be bound").into());
         }
@@ -135,7 +135,7 @@ impl<S: Store> Leases<S> {
             return Err(BadArgument::new("presence", presence.resource().name(), rule).into());
         }
         let claim = self.claim_as(terms, mode).await?;
-        if let Claim::Held(seat) = &claim {
+        if let LeaseClaim::Held(seat) = &claim {
             let binding =
                 || PresenceBinding { presence: presence.clone(), terms: OnceLock::new(), is_counted: false.into() };
             seat.0.binding.get_or_init(|| Box::new(binding()));
@@ -146,13 +146,13 @@ impl<S: Store> Leases<S> {
 
 impl<B: Bucket> LeasesInner<B> {
     /// Makes the next write of a seat name its presence, if the seat is bound or can be now.
-    pub(super) fn bind(&self, seat: &Lease, next: &mut LastWrite) -> Result<(), Unknown> {
+    pub(super) fn bind(&self, seat: &Tenure, next: &mut LastWrite) -> Result<(), Unknown> {
         let Some(binding) = seat.0.binding.get() else { return Ok(()) };
         let Some(terms) = self.settle_terms(binding) else { return Ok(()) };
         let record = next.record().map_err(|cause| Unknown::settled("renew", "", cause))?;
         let ttl_ms = u64::try_from(terms.ages.seat_ttl.as_millis()).unwrap_or(u64::MAX);
         let node = &binding.presence.resource().name()["node:".len()..];
-        let under = Some(Box::new(Under::new(node, binding.presence.epoch(), terms.since)));
+        let under = Some(Box::new(BoundPresence::new(node, binding.presence.epoch(), terms.since)));
         next.value = LeaseRecord { ttl_ms, under, ..record }.encode();
         next.ttl = terms.trusted_for();
         Ok(())
@@ -183,7 +183,7 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// Whether the store went back to an older copy since seats were bound to this presence. That copy may lack seats
     /// that are held, and show released ones as held, so the presence must end.
-    pub(super) fn has_gone_back(&self, presence: &Lease) -> bool {
+    pub(super) fn has_gone_back(&self, presence: &Tenure) -> bool {
         presence.0.bound_at_restarts.get().is_some_and(|restarts| *restarts != self.leases.notes().restarts())
     }
 }

@@ -15,39 +15,39 @@ use std::sync::Arc;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Error, Landing};
 use coordproto::lease::{KnownVersion, LeaseRequest};
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use coordproto::record::lease::{LeaseRecord, PROTOCOL};
 use jiff::Timestamp;
 
-use self::admission::Admission;
+use self::admission::ClaimAdmission;
 use super::base::TokenBase;
-use super::expected::Expected;
+use super::expected::ExpectedRecord;
 use super::held::{LastWrite, SendTime};
-use super::operation::Family;
-use super::rollback::{Predecessor, RollbackGuard};
-use super::{Lease, Leases, LeasesInner, ROUNDS, contended};
+use super::operation::LeaseOperation;
+use super::rollback::{ReplacedVersion, RollbackGuard};
+use super::{Leases, LeasesInner, ROUNDS, Tenure, contended};
 use crate::priority::Priority;
 use crate::safe_default::OrSafeDefault;
-use crate::store::{Bucket, Expect, Put, Store, Write, check_size};
+use crate::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent, check_size};
 
 /// The definite answer to a claim.
 #[derive(Clone, Debug)]
 #[must_use = "a lease that is held has to be renewed or released, and one that is refused is a peer's"]
-pub enum Claim {
+pub enum LeaseClaim {
     /// The caller holds the resource.
-    Held(Lease),
+    Held(Tenure),
     /// The caller does not hold it.
     Refused(Refusal),
 }
 
 /// The lease, if the caller certainly holds it. An unknown claim counts as not held, and its write is rolled back.
-impl OrSafeDefault for Result<Claim, Error> {
-    type Output = Result<Option<Lease>, BadArgument>;
+impl OrSafeDefault for Result<LeaseClaim, Error> {
+    type Output = Result<Option<Tenure>, BadArgument>;
 
-    fn or_safe_default(self) -> Result<Option<Lease>, BadArgument> {
+    fn or_safe_default(self) -> Result<Option<Tenure>, BadArgument> {
         match self {
-            Ok(Claim::Held(lease)) => Ok(Some(lease)),
-            Ok(Claim::Refused(_)) => Ok(None),
+            Ok(LeaseClaim::Held(lease)) => Ok(Some(lease)),
+            Ok(LeaseClaim::Refused(_)) => Ok(None),
             Err(Error::BadArgument(error)) => Err(error),
             Err(Error::Unknown(unknown)) => {
                 tracing::debug!(%unknown, "lease_claim_unanswered");
@@ -83,7 +83,7 @@ pub(crate) enum ClaimMode {
 
 /// The answer to a claim that may replace an offered tenure.
 pub(crate) struct OfferAnswer {
-    pub(crate) claim: Claim,
+    pub(crate) claim: LeaseClaim,
     /// Whether the claim's write has ended that tenure.
     pub(crate) has_replaced: bool,
 }
@@ -97,13 +97,17 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// A request that breaks a rule, before anything is sent. Or unknown; the write is then rolled back in the
     /// background.
-    pub fn claim(&self, terms: &LeaseRequest) -> impl Future<Output = Result<Claim, Error>> {
+    pub fn claim(&self, terms: &LeaseRequest) -> impl Future<Output = Result<LeaseClaim, Error>> {
         self.claim_as(terms, ClaimMode::Own)
     }
 
-    pub(crate) fn claim_as(&self, terms: &LeaseRequest, mode: ClaimMode) -> impl Future<Output = Result<Claim, Error>> {
-        self.counted(Family::Claim, async move { ClaimAttempt::new(&self.inner, terms, mode)?.run().await })
-            .no_if(|claim| matches!(claim, Claim::Refused(_)))
+    pub(crate) fn claim_as(
+        &self,
+        terms: &LeaseRequest,
+        mode: ClaimMode,
+    ) -> impl Future<Output = Result<LeaseClaim, Error>> {
+        self.counted(LeaseOperation::Claim, async move { ClaimAttempt::new(&self.inner, terms, mode)?.run().await })
+            .no_if(|claim| matches!(claim, LeaseClaim::Refused(_)))
     }
 
     /// A claim that also replaces the live version `offer`, so call it only after its holder has stopped. After an error,
@@ -114,13 +118,13 @@ impl<S: Store> Leases<S> {
         mode: ClaimMode,
         offer: KnownVersion,
     ) -> Result<OfferAnswer, Error> {
-        self.counted(Family::Claim, async move {
+        self.counted(LeaseOperation::Claim, async move {
             let mut attempt = ClaimAttempt::new(&self.inner, terms, mode)?;
             attempt.offer = Some(offer);
             let claim = attempt.run().await?;
             Ok(OfferAnswer { claim, has_replaced: attempt.has_replaced_offer })
         })
-        .no_if(|answer| matches!(answer.claim, Claim::Refused(_)))
+        .no_if(|answer| matches!(answer.claim, LeaseClaim::Refused(_)))
         .await
     }
 
@@ -132,18 +136,18 @@ impl<S: Store> Leases<S> {
 
 /// What a round of a claim knows about the record when it begins.
 enum RoundStart {
-    Expecting(Expected),
+    Expecting(ExpectedRecord),
     /// The last round's conflict has returned this version.
-    Found(Option<Version>),
+    Found(Option<KeyVersion>),
 }
 
 impl RoundStart {
-    const READING: RoundStart = RoundStart::Expecting(Expected::SomeRecord);
+    const READING: RoundStart = RoundStart::Expecting(ExpectedRecord::SomeRecord);
 }
 
 /// How a round of a claim ended.
 enum RoundOutcome {
-    Done(Claim),
+    Done(LeaseClaim),
     Retry(RoundStart),
 }
 
@@ -193,7 +197,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     }
 
     /// Runs rounds until one has a definite answer, or [`ROUNDS`] of them have made no progress.
-    async fn run(&mut self) -> Result<Claim, Error> {
+    async fn run(&mut self) -> Result<LeaseClaim, Error> {
         let inner = self.inner;
         let resource = &self.terms.resource;
         let deadline = inner.bucket(resource).deadline();
@@ -225,14 +229,14 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         Err(contended("claim", resource).after(self.landing).into())
     }
 
-    fn first_expectation(&self) -> Expected {
+    fn first_expectation(&self) -> ExpectedRecord {
         let resource = &self.terms.resource;
         let expected = self.inner.take_expected(resource);
         if self.is_seat() && self.inner.may_expire_early() {
             // After the leader's clock has jumped, only a release proves that a seat is free.
-            return Expected::SomeRecord;
+            return ExpectedRecord::SomeRecord;
         }
-        self.offer.map_or(expected, Expected::Free)
+        self.offer.map_or(expected, ExpectedRecord::Free)
     }
 
     fn is_seat(&self) -> bool {
@@ -244,16 +248,16 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     /// Thousands of seats are claimed at once, and each claim's future is as large as its largest step. So every step
     /// is boxed that the usual claim does not take.
     async fn round(&mut self, start: RoundStart) -> Result<RoundOutcome, Error> {
-        let is_blind = matches!(start, RoundStart::Expecting(Expected::NoRecord | Expected::Free(_)));
+        let is_blind = matches!(start, RoundStart::Expecting(ExpectedRecord::NoRecord | ExpectedRecord::Free(_)));
         let predecessor = match start {
-            RoundStart::Expecting(Expected::NoRecord) => Predecessor::ABSENT,
-            RoundStart::Expecting(Expected::Free(version)) if self.base.vouches_for(version).await? => {
+            RoundStart::Expecting(ExpectedRecord::NoRecord) => ReplacedVersion::ABSENT,
+            RoundStart::Expecting(ExpectedRecord::Free(version)) if self.base.vouches_for(version).await? => {
                 self.learnt_under = version.base;
-                Predecessor { revision: version.revision, epoch: Some(version.token) }
+                ReplacedVersion { revision: version.revision, epoch: Some(version.token) }
             }
             start => match Box::pin(self.admit(start)).await? {
-                Admission::Replaces(predecessor) => predecessor,
-                Admission::EndsRound(outcome) => return Ok(outcome),
+                ClaimAdmission::Replaces(predecessor) => predecessor,
+                ClaimAdmission::EndsRound(outcome) => return Ok(outcome),
             },
         };
         let outcome = self.replace(predecessor).await?;
@@ -264,13 +268,13 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     }
 
     /// Writes this claim's record over `predecessor`, and grants the lease if the base still holds.
-    async fn replace(&mut self, predecessor: Predecessor) -> Result<RoundOutcome, Error> {
+    async fn replace(&mut self, predecessor: ReplacedVersion) -> Result<RoundOutcome, Error> {
         let env = &self.inner.env;
         let base = match predecessor {
-            Predecessor::ABSENT => self.base.current().await?,
-            Predecessor { revision, epoch } => self.base.above(revision, epoch).await?,
+            ReplacedVersion::ABSENT => self.base.current().await?,
+            ReplacedVersion { revision, epoch } => self.base.above(revision, epoch).await?,
         };
-        if std::mem::replace(&mut self.learnt_under, base) != base && predecessor != Predecessor::ABSENT {
+        if std::mem::replace(&mut self.learnt_under, base) != base && predecessor != ReplacedVersion::ABSENT {
             // The bucket may have lost that version, and given its revision to a live lease.
             return Ok(RoundOutcome::Retry(RoundStart::READING));
         }
@@ -283,8 +287,8 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         record.acquired_at = Some(sent.wall);
         let value = record.encode();
         let revision = match self.put_record(value, predecessor.revision).await? {
-            Put::Stored(revision) => revision,
-            Put::Conflict(found) => {
+            PutAnswer::Stored(revision) => revision,
+            PutAnswer::Conflict(found) => {
                 self.rollback.note_conflict();
                 self.expects_progress |= found.is_some();
                 return Ok(RoundOutcome::Retry(RoundStart::Found(found)));
@@ -307,7 +311,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         Ok(self.grant(token, LastWrite { ttl: self.terms.ttl, restarts, revision, value, sent, next_sent: None, base }))
     }
 
-    fn is_offered(&self, Predecessor { revision, epoch }: Predecessor) -> bool {
+    fn is_offered(&self, ReplacedVersion { revision, epoch }: ReplacedVersion) -> bool {
         self.offer.is_some_and(|offer| offer.revision == revision && Some(offer.token) == epoch)
     }
 
@@ -320,11 +324,13 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     ///
     /// A deposed leader can refuse a write that the new leader stores. So a conflict that shows these very bytes counts
     /// as stored: the claim id in them rules out another writer, and another round.
-    async fn put_record(&self, value: Bytes, expected_revision: u64) -> Result<Put, Error> {
+    async fn put_record(&self, value: Bytes, expected_revision: u64) -> Result<PutAnswer, Error> {
         let bucket = self.inner.bucket(&self.terms.resource);
         let key = self.terms.resource.key();
-        Ok(match bucket.put(key, Write::Value(value.clone()), Expect::At(expected_revision)).await? {
-            Put::Conflict(Some(version)) if version.value.as_ref() == Some(&value) => Put::Stored(version.revision),
+        Ok(match bucket.put(key, WriteContent::Value(value.clone()), ExpectedRevision::At(expected_revision)).await? {
+            PutAnswer::Conflict(Some(version)) if version.value.as_ref() == Some(&value) => {
+                PutAnswer::Stored(version.revision)
+            }
             put => put,
         })
     }
@@ -334,9 +340,9 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         let LeaseRequest { resource, owner, .. } = self.terms;
         let lease = match self.mode {
             ClaimMode::Own | ClaimMode::Reserved => self.inner.tenures.hold(resource, owner, epoch, write),
-            ClaimMode::Delegated => Lease::new(resource, owner, epoch, write),
+            ClaimMode::Delegated => Tenure::new(resource, owner, epoch, write),
         };
-        RoundOutcome::Done(Claim::Held(lease))
+        RoundOutcome::Done(LeaseClaim::Held(lease))
     }
 }
 

@@ -9,7 +9,7 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
 use super::held::SendTime;
-use crate::clocks::{DRIFT, Reading};
+use crate::clocks::{ClockReading, DRIFT};
 use crate::env::Env;
 
 /// How far the clocks of two members may differ. The reading may come from another member than a record's time.
@@ -34,11 +34,11 @@ impl BrokerClock {
 
 /// Finds the steps of a leader's clock against the monotonic one. It keeps the most precise reading since the last step.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Steps(Option<Reading>);
+pub(super) struct ClockSteps(Option<ClockReading>);
 
-impl Steps {
+impl ClockSteps {
     /// Returns how far the clock has jumped ahead before this reading. Zero within the margin.
-    pub(super) fn see(&mut self, reading: Reading) -> SignedDuration {
+    pub(super) fn see(&mut self, reading: ClockReading) -> SignedDuration {
         let known = self.0.get_or_insert(reading);
         let now = reading.received.max(known.received);
         let seen = reading.at(now);

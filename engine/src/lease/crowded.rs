@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::lease::Expiry;
-use coordproto::listing::Version;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::lease::LeaseExpiry;
+use coordproto::listing::KeyVersion;
 use coordproto::record::lease::LeaseRecord;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use super::LeasesInner;
 use crate::env::Instant;
 use crate::store::listing::large::{self, LARGE};
 use crate::store::listing::{LIST_WITHIN, unfinished};
-use crate::store::{Bucket, Listing, ReadConsistency, Watch};
+use crate::store::{Bucket, BucketWatch, Listing, ReadConsistency};
 
 /// Any class in the bucket `duties`. They share their clock.
 const DUTY_CLASS: &str = "worker";
@@ -28,13 +28,16 @@ const POLL_RECORDS: usize = 1000;
 
 /// The filters of the classes that were found crowded since the bucket became large.
 #[derive(Default)]
-pub(super) struct Crowded(Mutex<BTreeSet<String>>);
+pub(super) struct CrowdedClasses(Mutex<BTreeSet<String>>);
 
-type Changes<'a> = BoxStream<'a, Result<(Key, Version), Unknown>>;
+type CrowdedChanges<'a> = BoxStream<'a, Result<(Key, KeyVersion), Unknown>>;
 
 /// All records of a filter, and their changes on some replica.
-pub(super) async fn watch_all<'a>(bucket: &impl Bucket, filter: &Filter) -> Result<(Listing, Changes<'a>), Unknown> {
-    let Watch { listing, changes } = bucket.watch(filter, bucket.deadline()).await?;
+pub(super) async fn watch_all<'a>(
+    bucket: &impl Bucket,
+    filter: &KeyFilter,
+) -> Result<(Listing, CrowdedChanges<'a>), Unknown> {
+    let BucketWatch { listing, changes } = bucket.watch(filter, bucket.deadline()).await?;
     Ok((listing, stream::unfold(changes, |mut changes| async { Some((changes.next().await, changes)) }).boxed()))
 }
 
@@ -42,7 +45,7 @@ impl<B: Bucket> LeasesInner<B> {
     /// The records of a crowded class in `duties` that may be live. `None` for another class.
     pub(super) async fn list_crowded(
         &self,
-        filter: &Filter,
+        filter: &KeyFilter,
         consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<Option<Listing>, Unknown> {
@@ -50,9 +53,9 @@ impl<B: Bucket> LeasesInner<B> {
             return Ok(None);
         }
         let clock = self.clock_of(DUTY_CLASS).await?;
-        let has_ended = |_: &Key, version: &Version| match LeaseRecord::of(version).transpose() {
+        let has_ended = |_: &Key, version: &KeyVersion| match LeaseRecord::of(version).transpose() {
             Some(Ok(record)) if record.owner.is_some() => {
-                self.has_deadline(&record, Expiry::ByDeadline)
+                self.has_deadline(&record, LeaseExpiry::ByDeadline)
                     && self.deadlines_of(DUTY_CLASS).has_ended((version.revision, version.written), record.ttl(), clock)
             }
             Some(Ok(_)) | None => true,
@@ -62,7 +65,7 @@ impl<B: Bucket> LeasesInner<B> {
         unfinished::list(&self.duties, filter, consistency, has_ended, by).await
     }
 
-    async fn is_crowded(&self, filter: &Filter, by: Instant) -> Result<bool, Unknown> {
+    async fn is_crowded(&self, filter: &KeyFilter, by: Instant) -> Result<bool, Unknown> {
         if !large::is_large(&self.duties) {
             self.crowded.0.lock().clear();
             return Ok(false);
@@ -81,7 +84,10 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// The leases of a filter in `duties`, and their changes on some replica. A consumer would deliver all ended ones first.
-    pub(super) async fn watch_duties<'a>(&'a self, filter: &'a Filter) -> Result<(Listing, Changes<'a>), Unknown> {
+    pub(super) async fn watch_duties<'a>(
+        &'a self,
+        filter: &'a KeyFilter,
+    ) -> Result<(Listing, CrowdedChanges<'a>), Unknown> {
         let bucket = &self.duties;
         let by = self.env.now() + LIST_WITHIN;
         let Some(listing) = self.list_crowded(filter, &ReadConsistency::Leader, by).await? else {

@@ -8,13 +8,13 @@ use std::time::Duration;
 use coordproto::answer::Unknown;
 use coordproto::clock::MARGIN;
 use coordproto::lease::ends_by_age;
-use coordproto::listing::{Origin, StreamState};
+use coordproto::listing::{StreamOrigin, StreamState};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::LeasesInner;
-use super::clock::Steps;
-use crate::clocks::{DRIFT, Reading};
+use super::clock::ClockSteps;
+use crate::clocks::{ClockReading, DRIFT};
 use crate::env::Instant;
 use crate::store::Bucket;
 
@@ -23,36 +23,36 @@ const MARKS_MAX: usize = 512;
 
 /// What the readings of one bucket prove.
 #[derive(Default)]
-pub(super) struct Deadlines(Mutex<State>);
+pub(super) struct KnownDeadlines(Mutex<DeadlineReadings>);
 
 #[derive(Default)]
-struct State {
-    origin: Origin,
-    steps: Steps,
+struct DeadlineReadings {
+    origin: StreamOrigin,
+    steps: ClockSteps,
     /// Since when the leader's clock has stamped all records, without a step.
     steady_since: Option<Timestamp>,
     /// The last reading, and the latest time that it proves.
-    last: Option<(Reading, Timestamp)>,
+    last: Option<(ClockReading, Timestamp)>,
     /// Rising sequences, each with an instant at which the bucket had reached it.
     marks: Vec<(u64, Instant)>,
     /// The leader's time at the last reading or mark.
     clock_of_marks: Timestamp,
     /// How often the store had gone back to an older copy.
     restarts: u64,
-    reconnect: Option<Reconnect>,
+    reconnect: Option<LastReconnect>,
 }
 
 /// The last loss of the connection. The store may have gone back unnoticed meanwhile, and reused the marks' sequences.
 #[derive(Clone, Copy)]
-struct Reconnect {
+struct LastReconnect {
     /// The leader's last known time before it. The earlier marks count only for records up to this time.
     clock_before: Timestamp,
     /// The first reading after it.
     at: Instant,
 }
 
-impl Deadlines {
-    fn read(&self, origin: Origin, restarts: u64, last_seq: u64, reading: Reading, wall: Timestamp) {
+impl KnownDeadlines {
+    fn read(&self, origin: StreamOrigin, restarts: u64, last_seq: u64, reading: ClockReading, wall: Timestamp) {
         let state = &mut *self.0.lock();
         if !origin.has_stream_of(&state.origin) {
             let is_behind = state.marks.last().is_some_and(|(known, _)| last_seq < *known);
@@ -71,7 +71,7 @@ impl Deadlines {
             Some(_) | None => state.mark(last_seq, reading.received),
         }
         if origin.leader_since() != state.origin.leader_since() {
-            state.steps = Steps::default();
+            state.steps = ClockSteps::default();
             state.steady_since = origin.leader_since();
         }
         if state.steps.see(reading).is_positive() {
@@ -90,7 +90,7 @@ impl Deadlines {
     }
 
     /// Notes a sequence that the bucket had reached at the leader's time `clock`, which is before `now`.
-    /// `resets` counts the losses of the connection and of the store, as an [`Origin`] does.
+    /// `resets` counts the losses of the connection and of the store, as an [`StreamOrigin`] does.
     pub(super) fn reached(&self, last_seq: u64, clock: Timestamp, resets: u64, now: Instant) {
         let state = &mut *self.0.lock();
         if state.marks.last().is_some_and(|(known, _)| *known < last_seq) {
@@ -126,14 +126,14 @@ impl Deadlines {
     }
 }
 
-impl State {
+impl DeadlineReadings {
     fn note_reconnect(&mut self, at: Instant) {
         // Only the last reconnect is remembered, so the marks from before an earlier one count from its end.
         if let Some(earlier) = self.reconnect {
             self.marks.iter_mut().for_each(|(_, marked)| *marked = earlier.at.max(*marked));
         }
         let clock_before = self.clock_of_marks;
-        self.reconnect = Some(Reconnect { clock_before, at });
+        self.reconnect = Some(LastReconnect { clock_before, at });
     }
 
     fn mark(&mut self, seq: u64, now: Instant) {
@@ -145,7 +145,7 @@ impl State {
 }
 
 impl<B: Bucket> LeasesInner<B> {
-    pub(super) fn deadlines_of(&self, class: &str) -> &Deadlines {
+    pub(super) fn deadlines_of(&self, class: &str) -> &KnownDeadlines {
         &self.deadlines[usize::from(ends_by_age(class))]
     }
 
@@ -156,8 +156,8 @@ impl<B: Bucket> LeasesInner<B> {
         if let Some(head) = bucket.head(bucket.deadline()).await? {
             return Ok(self.note_reading(class, head.origin, head.stream, asked));
         }
-        let stream = bucket.standing(bucket.deadline()).await?;
-        let origin = Origin::new(Timestamp::UNIX_EPOCH, None, self.resets());
+        let stream = bucket.stream_state(bucket.deadline()).await?;
+        let origin = StreamOrigin::new(Timestamp::UNIX_EPOCH, None, self.resets());
         Ok(self.note_reading(class, origin, stream, asked))
     }
 
@@ -166,9 +166,9 @@ impl<B: Bucket> LeasesInner<B> {
         self.base_of_duties.connection_losses() + self.duties.notes().restarts()
     }
 
-    fn note_reading(&self, class: &str, origin: Origin, stream: StreamState, asked: Instant) -> Timestamp {
+    fn note_reading(&self, class: &str, origin: StreamOrigin, stream: StreamState, asked: Instant) -> Timestamp {
         let restarts = self.bucket_of(class).notes().restarts();
-        let reading = Reading::new(stream.clock, asked, &self.env);
+        let reading = ClockReading::new(stream.clock, asked, &self.env);
         self.deadlines_of(class).read(origin, restarts, stream.last_seq, reading, self.env.wall());
         stream.clock
     }

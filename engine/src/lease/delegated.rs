@@ -7,26 +7,25 @@
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
-use coordproto::key::{Filter, Resource};
-use coordproto::lease::{Expiry, KnownVersion, LeaseRequest, ends_by_age};
-use coordproto::listing::Version;
+use coordproto::key::{KeyFilter, Resource};
+use coordproto::lease::{KnownVersion, LeaseExpiry, LeaseRequest, ends_by_age};
+use coordproto::listing::KeyVersion;
 use coordproto::record::lease::LeaseRecord;
 
-use super::expected::Expected;
+use super::expected::ExpectedRecord;
 use super::held::{SendTime, lasts};
-use super::operation::Family;
-use super::{Claim, Lease, Leases, LeasesInner, ROUNDS, Refusal, contended};
+use super::operation::LeaseOperation;
+use super::{LeaseClaim, Leases, LeasesInner, ROUNDS, Refusal, Tenure, contended};
 use crate::env::Instant;
 use crate::priority::Priority;
-use crate::store::{Bucket, Expect, Put, Store, Write};
+use crate::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent};
 
 /// The leases of holders outside this process. Seats and presence cannot be held in this way.
-pub struct Delegated<'a, S: Store>(pub(super) &'a Leases<S>);
+pub struct DelegatedLeases<'a, S: Store>(pub(super) &'a Leases<S>);
 
 /// A stored write of a tenure.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Grant {
+pub struct DelegatedGrant {
     /// The holder.
     pub owner: String,
     /// The fencing token.
@@ -41,9 +40,9 @@ pub struct Grant {
     pub(crate) version: KnownVersion,
 }
 
-impl Grant {
-    pub(super) fn of(lease: &Lease, terms: &LeaseRequest) -> Grant {
-        Grant {
+impl DelegatedGrant {
+    pub(super) fn of(lease: &Tenure, terms: &LeaseRequest) -> DelegatedGrant {
+        DelegatedGrant {
             owner: lease.owner().to_owned(),
             epoch: lease.epoch(),
             sent: lease.confirmed(),
@@ -56,27 +55,26 @@ impl Grant {
 
 /// Who has a resource in place of the caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Occupant {
+pub struct CurrentHolder {
     /// The holder. `None` if the resource is free.
     pub owner: Option<String>,
     /// Its fencing token.
     pub epoch: Option<u64>,
 }
 
-impl Claim {
+impl LeaseClaim {
     /// The answer for a holder outside this process.
-    pub(crate) fn delegated(self, terms: &LeaseRequest) -> Result<Grant, Occupant> {
+    pub(crate) fn delegated(self, terms: &LeaseRequest) -> Result<DelegatedGrant, CurrentHolder> {
         match self {
-            Claim::Held(lease) => Ok(Grant::of(&lease, terms)),
-            Claim::Refused(Refusal::Held { by, epoch }) => Err(Occupant { owner: Some(by), epoch }),
+            LeaseClaim::Held(lease) => Ok(DelegatedGrant::of(&lease, terms)),
+            LeaseClaim::Refused(Refusal::Held { by, epoch }) => Err(CurrentHolder { owner: Some(by), epoch }),
         }
     }
 }
 
 /// What a holder or an operator does with a tenure.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Act {
+pub(super) enum TenureAction {
     Renew,
     Release,
     Bar,
@@ -84,19 +82,19 @@ pub(super) enum Act {
 
 impl<S: Store> Leases<S> {
     /// The same leases, for holders outside this process.
-    pub fn delegated(&self) -> Delegated<'_, S> {
-        Delegated(self)
+    pub fn delegated(&self) -> DelegatedLeases<'_, S> {
+        DelegatedLeases(self)
     }
 }
 
-impl<S: Store> Delegated<'_, S> {
+impl<S: Store> DelegatedLeases<'_, S> {
     /// Whether the leader's record names the owner of `terms`, live or not. It is a hint, from one request.
     ///
     /// # Errors
     /// Unknown.
     pub(crate) async fn names_owner(&self, terms: &LeaseRequest) -> Result<bool, Unknown> {
         let found = self.0.inner.duties.get(terms.resource.key()).await?;
-        let Some(Version { revision, value: Some(value), .. }) = found else { return Ok(false) };
+        let Some(KeyVersion { revision, value: Some(value), .. }) = found else { return Ok(false) };
         let record = LeaseRecord::decode(&value, revision)
             .map_err(|cause| Unknown::settled("read", terms.resource.name(), cause))?;
         Ok(record.owner.as_deref() == Some(&*terms.owner))
@@ -114,12 +112,12 @@ impl<S: Store> Delegated<'_, S> {
         resource: &Resource,
         epoch: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Result<Grant, Occupant>, Error> {
+    ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         let renewed = async {
-            let renewed = Box::pin(self.0.inner.act(Act::Renew, resource, epoch, is_holder)).await;
+            let renewed = Box::pin(self.0.inner.act(TenureAction::Renew, resource, epoch, is_holder)).await;
             renewed.map_err(|error| error.during("renew", resource.name()))
         };
-        self.0.counted(Family::Renew, Priority::Renewal.run(renewed)).no_if(Result::is_err).await
+        self.0.counted(LeaseOperation::Renew, Priority::Renewal.run(renewed)).no_if(Result::is_err).await
     }
 
     /// Ends the tenure at `epoch`, if `is_holder` accepts its owner and its TTL.
@@ -131,20 +129,20 @@ impl<S: Store> Delegated<'_, S> {
         resource: &Resource,
         epoch: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Result<Grant, Occupant>, Error> {
+    ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         let released = async {
-            let released = Box::pin(self.0.inner.act(Act::Release, resource, epoch, is_holder)).await;
+            let released = Box::pin(self.0.inner.act(TenureAction::Release, resource, epoch, is_holder)).await;
             released.map_err(|error| error.during("release", resource.name()))
         };
-        self.0.counted(Family::Release, released).no_if(Result::is_err).await
+        self.0.counted(LeaseOperation::Release, released).no_if(Result::is_err).await
     }
 
     /// Bars the renewals of the tenure at `epoch`, and returns about how long it still lasts. Its last grant stays good.
     ///
     /// # Errors
     /// A seat or a presence; or unknown. A repeat is safe.
-    pub async fn bar(&self, resource: &Resource, epoch: u64) -> Result<Result<Duration, Occupant>, Error> {
-        let barred = Box::pin(self.0.inner.act(Act::Bar, resource, epoch, |_, _| true)).await;
+    pub async fn bar(&self, resource: &Resource, epoch: u64) -> Result<Result<Duration, CurrentHolder>, Error> {
+        let barred = Box::pin(self.0.inner.act(TenureAction::Bar, resource, epoch, |_, _| true)).await;
         Ok(barred.map_err(|error| error.during("bar", resource.name()))?.map(|grant| grant.lasts))
     }
 }
@@ -159,11 +157,11 @@ pub(crate) fn check(resource: &Resource) -> Result<(), BadArgument> {
 impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn act(
         &self,
-        act: Act,
+        act: TenureAction,
         resource: &Resource,
         epoch: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Result<Grant, Occupant>, Error> {
+    ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         check(resource)?;
         let base = self.base(resource).last_known();
         let mut found = self.duties.get(resource.key()).await?;
@@ -176,9 +174,9 @@ impl<B: Bucket> LeasesInner<B> {
             let own = record.filter(|record| record.epoch == Some(epoch)).and_then(|record| {
                 let owner = record.owner.clone().filter(|owner| is_holder(owner, record.ttl()))?;
                 // An `is_holder` that compares only a part of the owner must not renew past a bar.
-                (act != Act::Renew || !record.is_barred()).then_some((owner, record))
+                (act != TenureAction::Renew || !record.is_barred()).then_some((owner, record))
             });
-            let (Some((owner, record)), Some(&Version { revision, written, .. })) = (own, found.as_ref()) else {
+            let (Some((owner, record)), Some(&KeyVersion { revision, written, .. })) = (own, found.as_ref()) else {
                 if is_current {
                     return Ok(Err(self.occupant(resource, found).await?));
                 }
@@ -190,16 +188,16 @@ impl<B: Bucket> LeasesInner<B> {
             let ttl = record.ttl();
             let mut lasts = lasts(ttl);
             let version_at = |revision| KnownVersion { revision, token: epoch, base };
-            let next = if is_live && act == Act::Renew {
+            let next = if is_live && act == TenureAction::Renew {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
-            } else if is_live && act == Act::Bar {
+            } else if is_live && act == TenureAction::Bar {
                 let was_barred = record.is_barred();
                 let clock = self.clock_of(resource.class()).await?;
                 let barred = record.barred(self.deadlines_of(resource.class()).age_ms((revision, written), clock));
                 lasts = barred.ttl();
                 if was_barred {
-                    return Ok(Ok(Grant {
+                    return Ok(Ok(DelegatedGrant {
                         owner,
                         epoch,
                         sent: self.env.now(),
@@ -215,25 +213,28 @@ impl<B: Bucket> LeasesInner<B> {
             };
             let value = next.encode();
             let sent = self.env.now();
-            let stored =
-                match self.duties.put(resource.key(), Write::Value(value.clone()), Expect::At(revision)).await? {
-                    Put::Stored(stored) => stored,
-                    Put::Conflict(Some(other)) if other.value.as_ref() == Some(&value) => other.revision,
-                    Put::Conflict(other) => {
-                        is_current = other.is_some();
-                        found = other;
-                        self.back_off(round).await;
-                        continue;
-                    }
-                };
+            let stored = match self
+                .duties
+                .put(resource.key(), WriteContent::Value(value.clone()), ExpectedRevision::At(revision))
+                .await?
+            {
+                PutAnswer::Stored(stored) => stored,
+                PutAnswer::Conflict(Some(other)) if other.value.as_ref() == Some(&value) => other.revision,
+                PutAnswer::Conflict(other) => {
+                    is_current = other.is_some();
+                    found = other;
+                    self.back_off(round).await;
+                    continue;
+                }
+            };
             let version = version_at(stored);
             if next.owner.is_none() {
-                self.expect(resource, Expected::Free(version));
+                self.expect(resource, ExpectedRecord::Free(version));
             }
             return Ok(if is_live {
-                Ok(Grant { owner, epoch, sent, lasts, ttl, version })
+                Ok(DelegatedGrant { owner, epoch, sent, lasts, ttl, version })
             } else {
-                Err(Occupant::default())
+                Err(CurrentHolder::default())
             });
         }
         Err(contended("write", resource).into())
@@ -247,7 +248,7 @@ impl<B: Bucket> LeasesInner<B> {
         revision: u64,
         written: jiff::Timestamp,
     ) -> Result<bool, Unknown> {
-        if self.clock.is_before(record.deadline(written, Expiry::ByDeadline), &self.env) {
+        if self.clock.is_before(record.deadline(written, LeaseExpiry::ByDeadline), &self.env) {
             return Ok(true);
         }
         let asked = SendTime::now(&self.env);
@@ -257,22 +258,23 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// The record's version after a barrier. A deposed leader cannot supply it.
-    pub(super) async fn by_quorum(&self, resource: &Resource) -> Result<Option<Version>, Unknown> {
+    pub(super) async fn by_quorum(&self, resource: &Resource) -> Result<Option<KeyVersion>, Unknown> {
         let key = resource.key();
         let by = self.duties.deadline();
         // The barrier changes nothing, so no write of the holder is in doubt.
         let settled = |unknown: Unknown| Unknown::settled("read", resource.name(), unknown.cause);
         let barrier = self.duties.barrier(by).await.map_err(settled)?;
-        let found = self.duties.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
+        let found = self.duties.since(&KeyFilter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
         Ok(found.into_iter().next().map(|(_, version)| version))
     }
 
-    async fn occupant(&self, resource: &Resource, found: Option<Version>) -> Result<Occupant, Unknown> {
+    async fn occupant(&self, resource: &Resource, found: Option<KeyVersion>) -> Result<CurrentHolder, Unknown> {
         let live = self
             .evaluate_record(resource, found, None)
             .await?
             .filter(|found| found.live)
             .and_then(|found| found.record);
-        Ok(live.map_or_else(Occupant::default, |record| Occupant { owner: record.owner, epoch: record.epoch }))
+        Ok(live
+            .map_or_else(CurrentHolder::default, |record| CurrentHolder { owner: record.owner, epoch: record.epoch }))
     }
 }

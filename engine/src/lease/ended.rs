@@ -3,11 +3,11 @@
 //! Uses [`rollback`](super::rollback). Tests: `engine/tests/engine/elections.rs`.
 
 use coordproto::answer::Error;
-use coordproto::key::Class;
+use coordproto::key::KeyClass;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::Leases;
-use super::leftovers::{AT_ONCE, Leftover};
+use super::leftovers::{AT_ONCE, AbandonedWrite};
 use super::records::ListedRecord;
 use super::rollback::RollbackTarget;
 use crate::store::listing::LIST_WITHIN;
@@ -15,12 +15,12 @@ use crate::store::{ReadConsistency, Store};
 
 impl<S: Store> Leases<S> {
     /// Releases the records of a class that `owner` has written. Returns their number.
-    pub(crate) async fn release_ended(&self, class: &Class, owner: &str) -> Result<usize, Error> {
+    pub(crate) async fn release_ended(&self, class: &KeyClass, owner: &str) -> Result<usize, Error> {
         let inner = &self.inner;
         let listed = inner.list(class, &ReadConsistency::Leader, inner.env.now() + LIST_WITHIN).await?;
         let own = listed.into_iter().filter_map(|ListedRecord { resource, found, .. }| {
             let record = found.record.filter(|record| record.owner.as_deref() == Some(owner))?;
-            Some(Leftover::Claim(resource, Box::new(RollbackTarget::of(record, found.revision))))
+            Some(AbandonedWrite::Claim(resource, Box::new(RollbackTarget::of(record, found.revision))))
         });
         let own = Vec::from_iter(own);
         let count = own.len();

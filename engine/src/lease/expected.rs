@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::{Key, Resource};
 use coordproto::lease::{KnownVersion, LeaseRequest, ends_by_age};
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use coordproto::slot::DUTY_TTL_MAX;
 use foldhash::HashMap;
 use futures_util::future::try_join_all;
@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::{Leases, LeasesInner};
 use crate::env::Instant;
 use crate::priority::Priority;
-use crate::store::{Bucket, Copy, Store};
+use crate::store::{BatchRead, Bucket, Store};
 
 /// For how many leases a process keeps an entry. At the limit it forgets them all.
 const ENTRIES_MAX: usize = 50_000;
@@ -30,7 +30,7 @@ const READ_AHEAD_FROM: usize = 4;
 
 /// What a claim expects to find.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Expected {
+pub(super) enum ExpectedRecord {
     NoRecord,
     /// A version that it may replace.
     Free(KnownVersion),
@@ -38,19 +38,19 @@ pub(super) enum Expected {
     SomeRecord,
 }
 
-pub(super) struct Expectations {
-    by_name: Mutex<HashMap<Arc<str>, (Expected, Instant)>>,
+pub(super) struct ExpectedRecords {
+    by_name: Mutex<HashMap<Arc<str>, (ExpectedRecord, Instant)>>,
     /// Whether a claim has met a record without expecting it, since the last burst began.
     has_met_record: AtomicBool,
 }
 
-impl Default for Expectations {
-    fn default() -> Expectations {
-        Expectations { by_name: Mutex::default(), has_met_record: AtomicBool::new(true) }
+impl Default for ExpectedRecords {
+    fn default() -> ExpectedRecords {
+        ExpectedRecords { by_name: Mutex::default(), has_met_record: AtomicBool::new(true) }
     }
 }
 
-impl Expectations {
+impl ExpectedRecords {
     /// Makes the next burst read its unknown records first.
     pub(super) fn note_unexpected_record(&self) {
         self.has_met_record.store(true, Ordering::Relaxed);
@@ -60,35 +60,35 @@ impl Expectations {
 impl<S: Store> Leases<S> {
     /// Lets the next claim of a lease replace this released version without a read.
     pub fn expect_release(&self, resource: &Resource, release: KnownVersion) {
-        self.inner.expect(resource, Expected::Free(release));
+        self.inner.expect(resource, ExpectedRecord::Free(release));
     }
 
     /// Lets the next claim of a lease read its record first, unless a release is known.
     pub(crate) fn expect_record(&self, resource: &Resource) {
         if self.known_release(resource).is_none() {
-            self.inner.expect(resource, Expected::SomeRecord);
+            self.inner.expect(resource, ExpectedRecord::SomeRecord);
         }
     }
 
     /// The last release of a lease that this process knows.
     pub(crate) fn known_release(&self, resource: &Resource) -> Option<KnownVersion> {
         match self.inner.expected(resource) {
-            Expected::Free(release) => Some(release),
-            Expected::NoRecord | Expected::SomeRecord => None,
+            ExpectedRecord::Free(release) => Some(release),
+            ExpectedRecord::NoRecord | ExpectedRecord::SomeRecord => None,
         }
     }
 
     /// The last release of a lease that this process knows, for one that passes it on and leaves the claim to another.
     pub fn take_known_release(&self, resource: &Resource) -> Option<KnownVersion> {
         match self.inner.take_expected(resource) {
-            Expected::Free(release) => Some(release),
-            Expected::NoRecord | Expected::SomeRecord => None,
+            ExpectedRecord::Free(release) => Some(release),
+            ExpectedRecord::NoRecord | ExpectedRecord::SomeRecord => None,
         }
     }
 }
 
 impl<B: Bucket> LeasesInner<B> {
-    pub(super) fn expect(&self, resource: &Resource, expected: Expected) {
+    pub(super) fn expect(&self, resource: &Resource, expected: ExpectedRecord) {
         let mut by_name = self.expectations.by_name.lock();
         if by_name.len() >= ENTRIES_MAX {
             by_name.clear();
@@ -96,21 +96,21 @@ impl<B: Bucket> LeasesInner<B> {
         by_name.insert(resource.shared_name(), (expected, self.env.now()));
     }
 
-    fn expected(&self, resource: &Resource) -> Expected {
+    fn expected(&self, resource: &Resource) -> ExpectedRecord {
         let entry = self.expectations.by_name.lock().get(resource.name()).copied();
         self.unless_expired(resource, entry)
     }
 
     /// Removes the entry, because the caller's claim outdates it.
-    pub(super) fn take_expected(&self, resource: &Resource) -> Expected {
+    pub(super) fn take_expected(&self, resource: &Resource) -> ExpectedRecord {
         let entry = self.expectations.by_name.lock().remove(resource.name());
         self.unless_expired(resource, entry)
     }
 
-    fn unless_expired(&self, resource: &Resource, entry: Option<(Expected, Instant)>) -> Expected {
-        let Some((expected, learnt)) = entry else { return Expected::NoRecord };
+    fn unless_expired(&self, resource: &Resource, entry: Option<(ExpectedRecord, Instant)>) -> ExpectedRecord {
+        let Some((expected, learnt)) = entry else { return ExpectedRecord::NoRecord };
         let age = if self.ends_by_age(resource.class()) { self.age() } else { DUTY_TTL_MAX };
-        if self.env.now().since(learnt) < age { expected } else { Expected::NoRecord }
+        if self.env.now().since(learnt) < age { expected } else { ExpectedRecord::NoRecord }
     }
 
     /// Reads the unknown records of a burst together, unless the last burst has met none.
@@ -120,9 +120,9 @@ impl<B: Bucket> LeasesInner<B> {
         }
         let expects_records = self.expectations.has_met_record.swap(false, Ordering::Relaxed);
         let is_unknown = |resource: &&Resource| match self.expected(resource) {
-            Expected::NoRecord => expects_records,
-            Expected::Free(release) => release.base != self.base(resource).last_known(),
-            Expected::SomeRecord => true,
+            ExpectedRecord::NoRecord => expects_records,
+            ExpectedRecord::Free(release) => release.base != self.base(resource).last_known(),
+            ExpectedRecord::SomeRecord => true,
         };
         let unknown = burst.iter().map(|terms| &terms.resource).filter(is_unknown);
         let (seats, duties): (Vec<_>, Vec<_>) = unknown.partition(|resource| ends_by_age(resource.class()));
@@ -169,7 +169,7 @@ impl<B: Bucket> LeasesInner<B> {
                     token,
                     base,
                 });
-                self.expect(resource, free.map_or(Expected::SomeRecord, Expected::Free));
+                self.expect(resource, free.map_or(ExpectedRecord::SomeRecord, ExpectedRecord::Free));
                 Ok(())
             }
         });
@@ -178,10 +178,10 @@ impl<B: Bucket> LeasesInner<B> {
 }
 
 /// The versions of these resources on one replica. Empty if they do not fit into one reply.
-async fn copy_of<B: Bucket>(bucket: &B, resources: &[&Resource]) -> Result<HashMap<Key, Version>, Unknown> {
+async fn copy_of<B: Bucket>(bucket: &B, resources: &[&Resource]) -> Result<HashMap<Key, KeyVersion>, Unknown> {
     let names: Vec<&str> = resources.iter().map(|resource| resource.key().as_str()).collect();
-    Ok(match bucket.copy(&names, bucket.deadline()).await? {
-        Copy::Whole(copy) => copy.entries.into_iter().collect(),
-        Copy::TooMuch => HashMap::default(),
+    Ok(match bucket.read_batch(&names, bucket.deadline()).await? {
+        BatchRead::Whole(copy) => copy.entries.into_iter().collect(),
+        BatchRead::TooMuch => HashMap::default(),
     })
 }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::BadArgument;
-use coordproto::api::ages::Ages;
-use coordproto::key::{Filter, Key, KeyPrefix, Resource};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{Key, KeyFilter, KeyPrefix, Resource};
 
 use super::{LeaseBuckets, Leases, LeasesInner};
 use crate::broadcast::Broadcast;
@@ -21,7 +21,7 @@ pub(crate) struct GroupTerms {
     /// The TTL of its presence, and of its unbound shards.
     pub(crate) ttl: Duration,
     /// Set if it binds its shards.
-    pub(crate) ages: Option<Ages>,
+    pub(crate) ages: Option<BucketAges>,
 }
 
 impl<S: Store> Leases<S> {
@@ -65,7 +65,7 @@ impl<B: Bucket> LeasesInner<B> {
         }
     }
 
-    pub(super) fn filter(&self, filter: Filter) -> Filter {
+    pub(super) fn filter(&self, filter: KeyFilter) -> KeyFilter {
         self.group.as_ref().map(|group| group.prefix.filter(&filter)).unwrap_or(filter)
     }
 }

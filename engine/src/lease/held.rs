@@ -32,7 +32,7 @@ const REMEMBERED_RESOURCES_MAX: usize = 50_000;
 
 /// A lease that this process holds. Clones share its state.
 #[derive(Clone, Debug)]
-pub struct Lease(pub(super) Arc<TenureState>);
+pub struct Tenure(pub(super) Arc<TenureState>);
 
 /// What all handles to one tenure share.
 #[derive(Debug)]
@@ -120,10 +120,10 @@ pub enum LeaseState {
     Expired,
 }
 
-impl Lease {
+impl Tenure {
     /// A tenure that shares its state with no other handle yet.
-    pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
-        Lease(Arc::new(TenureState {
+    pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Tenure {
+        Tenure(Arc::new(TenureState {
             resource: resource.clone(),
             owner: owner.clone(),
             epoch,
@@ -151,14 +151,14 @@ impl Lease {
     }
 
     /// The holder's own bound on the monotonic clock: when the last successful request was sent, plus the TTL, less a
-    /// margin. The broker's deadline is later. See [`Lease::state`] for the wall clock. A bound seat also ends with its
+    /// margin. The broker's deadline is later. See [`Tenure::state`] for the wall clock. A bound seat also ends with its
     /// presence.
     pub fn good_until(&self) -> Instant {
         let own = self.0.last.lock().good_until();
         self.presence().map_or(own, |presence| own.min(presence.good_until()))
     }
 
-    /// Completes once [`Lease::good_until`] has passed. It needs no other task, so it is ready at once after a freeze.
+    /// Completes once [`Tenure::good_until`] has passed. It needs no other task, so it is ready at once after a freeze.
     pub(crate) async fn expired(&self, env: &Env) {
         while env.now() < self.good_until() {
             env.sleep_until(self.good_until()).await;
@@ -257,9 +257,9 @@ impl Lease {
     }
 }
 
-impl Drop for Lease {
+impl Drop for Tenure {
     /// Frees the record's bytes when the tenure has ended, and only one other handle is left. That is the handle in
-    /// `Tenures`, or a caller's if a later tenure has replaced it there.
+    /// `LastTenures`, or a caller's if a later tenure has replaced it there.
     fn drop(&mut self) {
         if self.is_over() && Arc::strong_count(&self.0) == 2 {
             self.0.last.lock().value = Bytes::new();
@@ -269,8 +269,8 @@ impl Drop for Lease {
 
 /// This process's last tenure of each resource. It stays here after the caller drops it.
 #[derive(Default)]
-pub(super) struct Tenures {
-    by_name: Mutex<HashMap<Arc<str>, Lease>>,
+pub(super) struct LastTenures {
+    by_name: Mutex<HashMap<Arc<str>, Tenure>>,
     /// How many resources were left when those that this process does not hold were last forgotten.
     len_after_pruning: AtomicUsize,
 }
@@ -284,10 +284,10 @@ pub(super) enum TenureStanding {
     Unknown,
 }
 
-impl Tenures {
+impl LastTenures {
     /// Returns the lease for a write that gave `owner` the resource at `epoch`. Handles to the same tenure share its
     /// state.
-    pub(super) fn hold(&self, resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Lease {
+    pub(super) fn hold(&self, resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Tenure {
         let mut resources = self.by_name.lock();
         if let Some(lease) = resources.get(resource.name())
             && (lease.epoch(), lease.owner()) == (epoch, owner)
@@ -295,7 +295,7 @@ impl Tenures {
             lease.note_stored(write);
             return lease.clone();
         }
-        let lease = Lease::new(resource, owner, epoch, write);
+        let lease = Tenure::new(resource, owner, epoch, write);
         // Forgetting reads every resource, so a process that holds most of them must not try it at each claim.
         if resources.len() >= REMEMBERED_RESOURCES_MAX.max(2 * self.len_after_pruning.load(Ordering::Relaxed)) {
             resources.retain(|_, lease| Arc::strong_count(&lease.0) > 1);
@@ -336,7 +336,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn handles_of_one_tenure_share_its_state() {
         let env = Env::seeded(1);
-        let tenures = Tenures::default();
+        let tenures = LastTenures::default();
         let resource = Resource::parse("worker:a").unwrap();
         let first = tenures.hold(&resource, &"n1:1".into(), 4, write(&env, 600, 7));
         let again = tenures.hold(&resource, &"n1:1".into(), 4, write(&env, 3, 8));
@@ -352,11 +352,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn holder_above_the_limit_forgets_only_when_its_resources_have_doubled() {
         let write = write(&Env::seeded(1), 45, 1);
-        let tenures = Tenures::default();
+        let tenures = LastTenures::default();
         let owner = Arc::from("n1:1");
         let seat = |number: usize| Resource::parse(&format!("seat:{number}")).unwrap();
         let hold = |number| tenures.hold(&seat(number), &owner, 1, write.clone());
-        let _held: Vec<Lease> = (0..REMEMBERED_RESOURCES_MAX).map(hold).collect();
+        let _held: Vec<Tenure> = (0..REMEMBERED_RESOURCES_MAX).map(hold).collect();
         for number in REMEMBERED_RESOURCES_MAX..2 * REMEMBERED_RESOURCES_MAX {
             drop(hold(number));
             assert_eq!(tenures.by_name.lock().len(), number + 1, "it has read all resources again");
@@ -368,7 +368,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn clock_set_forward_makes_a_lease_doubtful_and_a_renewal_valid_again() {
         let env = Env::seeded(1);
-        let tenures = Tenures::default();
+        let tenures = LastTenures::default();
         let lease = tenures.hold(&Resource::parse("seat:a").unwrap(), &"n1:1".into(), 1, write(&env, 45, 1));
         let until = lease.good_until();
         assert_eq!(until.since(env.now()), Duration::from_millis(44_500));

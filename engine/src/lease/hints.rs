@@ -2,19 +2,19 @@
 //!
 //! The fleet's hints lie in `epochs`, and outlast any stop. A group's lie below its prefix, and expire with it.
 //!
-//! Uses [`coordproto::record::hints`]. Tests: `engine/node/src/seats/tests/hints.rs`, `engine/tests/engine/shards.rs`.
+//! Uses [`coordproto::record::hints`]. Tests: `engine/node/src/tests/seats/hints.rs`, `engine/tests/engine/shards.rs`.
 
 use std::collections::HashMap;
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::key::{Filter, Key};
+use coordproto::key::{Key, KeyFilter};
 use coordproto::record::hints::{HintRecord, seat_hash};
 
 use super::{Leases, LeasesInner};
 use crate::priority::Priority;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::replace::purge_revision;
-use crate::store::{Bucket, Expect, ReadConsistency, Store, Write};
+use crate::store::{Bucket, ExpectedRevision, ReadConsistency, Store, WriteContent};
 use crate::tasks;
 
 impl<S: Store> Leases<S> {
@@ -25,7 +25,7 @@ impl<S: Store> Leases<S> {
     pub async fn store_hints(&self, node: &str, hints: &HintRecord) -> Result<(), Error> {
         let key = HintRecord::key(node)?;
         let key = self.inner.group.as_ref().map(|group| group.prefix.key(&key)).unwrap_or(key);
-        let put = self.inner.bucket_of_hints().put(&key, Write::Value(hints.encode()), Expect::Any);
+        let put = self.inner.bucket_of_hints().put(&key, WriteContent::Value(hints.encode()), ExpectedRevision::Any);
         Priority::Listing.run(put).await.map(drop)
     }
 
@@ -38,7 +38,7 @@ impl<S: Store> Leases<S> {
     pub async fn hints<'a>(&self, seats: &[&'a str]) -> Result<Vec<(&'a str, String)>, Unknown> {
         let inner = &self.inner;
         let bucket = inner.bucket_of_hints();
-        let filter = inner.filter(Filter::one_segment());
+        let filter = inner.filter(KeyFilter::one_segment());
         let listing = bucket.list(&filter, &ReadConsistency::Leader, inner.env.now() + LIST_WITHIN).await;
         let mut entries = listing.map_err(|unknown| unknown.during("hints", bucket.name()))?.entries;
         entries.sort_unstable_by_key(|(_, version)| version.revision);

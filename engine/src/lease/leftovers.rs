@@ -1,7 +1,7 @@
 //! Releases the records that this process may have left in its own name, once the store answers again.
 //!
 //! A leader without a quorum keeps a write in its log, and applies it when the quorum is back. The broker then keeps the
-//! record for a whole TTL, although its holder has stopped. Tests: `engine/node/src/seats/tests/late.rs`.
+//! record for a whole TTL, although its holder has stopped. Tests: `engine/node/src/tests/seats/late.rs`.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,8 +12,8 @@ use coordproto::lease::ends_by_age;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 
-use super::rollback::{self, Rollback, RollbackTarget};
-use super::{Lease, Leases, LeasesInner};
+use super::rollback::{self, RollbackResult, RollbackTarget};
+use super::{Leases, LeasesInner, Tenure};
 use crate::store::{Bucket, ROUNDS, Store};
 
 /// The longest wait between two tries while the store does not answer.
@@ -27,16 +27,16 @@ const WAITING_MAX: usize = 50_000;
 const TRIES: u32 = 3;
 
 /// A write in doubt whose writer has given up.
-pub(super) enum Leftover {
-    Tenure(Lease),
+pub(super) enum AbandonedWrite {
+    Tenure(Tenure),
     Claim(Resource, Box<RollbackTarget>),
 }
 
 /// The leftovers, each with its tries. `None` while no task works on them.
 #[derive(Default)]
-pub(super) struct Leftovers(Mutex<Option<Vec<(Leftover, u32)>>>);
+pub(super) struct AbandonedWrites(Mutex<Option<Vec<(AbandonedWrite, u32)>>>);
 
-impl Lease {
+impl Tenure {
     /// Whether a renewal was sent that has no result.
     pub(crate) fn is_in_doubt(&self) -> bool {
         self.last().next_sent.is_some()
@@ -45,14 +45,14 @@ impl Lease {
 
 impl<S: Store> Leases<S> {
     /// Ends a lease now, and releases its record when the store answers. Its work must have stopped.
-    pub(crate) fn release_later(&self, lease: Lease) {
+    pub(crate) fn release_later(&self, lease: Tenure) {
         lease.end();
-        self.inner.leave(Leftover::Tenure(lease));
+        self.inner.leave(AbandonedWrite::Tenure(lease));
     }
 }
 
 impl<B: Bucket> LeasesInner<B> {
-    pub(super) fn leave(self: &Arc<Self>, leftover: Leftover) {
+    pub(super) fn leave(self: &Arc<Self>, leftover: AbandonedWrite) {
         let mut waiting = self.leftovers.0.lock();
         let is_first = waiting.is_none();
         let all = waiting.get_or_insert_default();
@@ -67,7 +67,7 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// One try for every leftover. Returns those that are still open.
-    async fn release_leftovers(&self, all: Vec<(Leftover, u32)>) -> Vec<(Leftover, u32)> {
+    async fn release_leftovers(&self, all: Vec<(AbandonedWrite, u32)>) -> Vec<(AbandonedWrite, u32)> {
         let (by_age, by_deadline): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|(leftover, _)| ends_by_age(leftover.resource().class()));
         let mut open = Vec::new();
@@ -88,18 +88,18 @@ impl<B: Bucket> LeasesInner<B> {
         open
     }
 
-    async fn try_once(&self, mut leftover: Leftover, tries: u32) -> Option<(Leftover, u32)> {
+    async fn try_once(&self, mut leftover: AbandonedWrite, tries: u32) -> Option<(AbandonedWrite, u32)> {
         let error = self.release_leftover(&mut leftover).await.err()?;
         tracing::debug!(resource = %leftover.resource(), %error, "lapsed_lease_not_released");
         (tries + 1 < TRIES || leftover.needs_release()).then_some((leftover, TRIES.min(tries + 1)))
     }
 
-    pub(super) async fn release_leftover(&self, leftover: &mut Leftover) -> Result<(), Error> {
+    pub(super) async fn release_leftover(&self, leftover: &mut AbandonedWrite) -> Result<(), Error> {
         match leftover {
-            Leftover::Tenure(lease) => self.write_released(lease, false).await.map(drop),
-            Leftover::Claim(resource, target) => {
+            AbandonedWrite::Tenure(lease) => self.write_released(lease, false).await.map(drop),
+            AbandonedWrite::Claim(resource, target) => {
                 for _ in 0..ROUNDS {
-                    if rollback::release(self, resource, target).await? == Rollback::Settled {
+                    if rollback::release(self, resource, target).await? == RollbackResult::Settled {
                         return Ok(());
                     }
                 }
@@ -109,15 +109,15 @@ impl<B: Bucket> LeasesInner<B> {
     }
 }
 
-impl Leftover {
+impl AbandonedWrite {
     fn needs_release(&self) -> bool {
-        matches!(self, Leftover::Tenure(lease) if lease.needs_release())
+        matches!(self, AbandonedWrite::Tenure(lease) if lease.needs_release())
     }
 
     fn resource(&self) -> &Resource {
         match self {
-            Leftover::Tenure(lease) => lease.resource(),
-            Leftover::Claim(resource, _) => resource,
+            AbandonedWrite::Tenure(lease) => lease.resource(),
+            AbandonedWrite::Claim(resource, _) => resource,
         }
     }
 }

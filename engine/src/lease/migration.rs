@@ -11,23 +11,25 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::api::requests::Storage;
-use coordproto::backup::{Cursor, records};
-use coordproto::key::{Class, Key, KeyPrefix, Resource, escaped};
-use coordproto::presence::{Presence, is_transient};
-use coordproto::record::hints::HintRecord;
+use coordproto::jetstream::requests::StorageType;
+use coordproto::key::{Key, KeyClass, KeyPrefix, Resource, escaped};
+use coordproto::listing::PageCursor;
+use coordproto::record::budget::without_batches;
+use coordproto::record::hints::{HintRecord, is_transient};
 use coordproto::record::lease::PROTOCOL;
 use coordproto::record::token_base::{self, BaseRecord};
 use coordproto::slot::{BUDGETS, DUTIES, EPOCHS, LEASES, Slot};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use serde::Deserialize;
 
-use super::{Config, LeaseBuckets, LeasesInner};
+use super::{LeaseBuckets, LeaseConfig, LeasesInner};
 use crate::broadcast::Broadcast;
 use crate::jetstream::Jetstream;
 use crate::store::listing::LIST_WITHIN;
-use crate::store::nats::{Nats, stream_of, subject_of_epochs};
-use crate::store::{Bucket, BucketSpec, Expect, OpenError, Put, ReadConsistency, Store, Write, bulk};
+use crate::store::nats::{NatsStore, stream_of, subject_of_epochs};
+use crate::store::{
+    Bucket, BucketSpec, ExpectedRevision, OpenError, PutAnswer, ReadConsistency, Store, WriteContent, bulk,
+};
 
 /// How often a process looks for older processes while it waits for them.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -48,7 +50,7 @@ struct OlderLease {
 }
 
 impl<B: Bucket> LeasesInner<B> {
-    pub(super) async fn migrate<S: Store<Bucket = B>>(&self, store: &S, config: &Config) -> Result<(), OpenError> {
+    pub(super) async fn migrate<S: Store<Bucket = B>>(&self, store: &S, config: &LeaseConfig) -> Result<(), OpenError> {
         self.await_older_processes().await?;
         if let Some(jetstream) = store.connection() {
             set_subject(jetstream, self.epochs.name(), subject_of_epochs(self.epochs.name())).await?;
@@ -59,12 +61,13 @@ impl<B: Bucket> LeasesInner<B> {
         let floor = self.epochs.barrier(self.epochs.deadline()).await?.revision;
         for slot in token_base::SLOTS {
             let key = token_base::key(slot);
-            let record = Write::Value(BaseRecord::above(floor).encode());
+            let record = WriteContent::Value(BaseRecord::above(floor).encode());
             // An operator's removal has left a marker.
-            if let Put::Conflict(Some(found)) = self.epochs.put(&key, record.clone(), Expect::At(0)).await?
+            if let PutAnswer::Conflict(Some(found)) =
+                self.epochs.put(&key, record.clone(), ExpectedRevision::At(0)).await?
                 && found.value.is_none()
             {
-                let _created_by_one = self.epochs.put(&key, record, Expect::At(found.revision)).await?;
+                let _created_by_one = self.epochs.put(&key, record, ExpectedRevision::At(found.revision)).await?;
             }
         }
         Ok(())
@@ -90,13 +93,14 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// A live seat of an older protocol, or its presence that is not draining.
     async fn find_older_lease(&self) -> Result<Option<OlderLease>, Unknown> {
-        if self.leases.standing(self.leases.deadline()).await?.records == 0 {
+        if self.leases.stream_state(self.leases.deadline()).await?.records == 0 {
             return Ok(None);
         }
-        for class in [Class::node(), Class::seat()] {
+        for class in [KeyClass::node(), KeyClass::seat()] {
             for listed in self.list_live(&class, &ReadConsistency::Leader).await? {
                 let Some(record) = listed.found.record.filter(|record| record.protocol < PROTOCOL) else { continue };
-                let is_draining = class == Class::node() && Presence::read(record.meta.as_ref()).draining == Some(true);
+                let is_draining =
+                    class == KeyClass::node() && record.meta.as_ref().is_some_and(|meta| meta["draining"] == true);
                 if let Some(owner) = record.owner.filter(|_| !is_draining) {
                     return Ok(Some(OlderLease { lease: record.resource, owner }));
                 }
@@ -108,19 +112,19 @@ impl<B: Bucket> LeasesInner<B> {
     /// Turns the hints in the seats' counters into records, and purges every counter.
     async fn replace_counters(&self, jetstream: &Jetstream) -> Result<(), Error> {
         #[derive(Deserialize)]
-        struct Counter {
+        struct OlderCounter {
             preferred: String,
         }
         let epochs = &self.epochs;
-        if epochs.standing(epochs.deadline()).await?.records == 0 {
+        if epochs.stream_state(epochs.deadline()).await?.records == 0 {
             return Ok(());
         }
         let by = self.env.now() + LIST_WITHIN;
-        let counters = epochs.list(&Class::seat().filter(), &ReadConsistency::Leader, by).await?;
+        let counters = epochs.list(&KeyClass::seat().filter(), &ReadConsistency::Leader, by).await?;
         let mut seats_by_node = BTreeMap::<String, Vec<Resource>>::new();
         for (key, version) in counters.entries {
             if let Ok(seat) = Resource::from_key(&key)
-                && let Some(Ok(Counter { preferred })) = version.value.as_deref().map(serde_json::from_slice)
+                && let Some(Ok(OlderCounter { preferred })) = version.value.as_deref().map(serde_json::from_slice)
                 && !is_transient(&preferred)
             {
                 seats_by_node.entry(preferred).or_default().push(seat);
@@ -175,7 +179,7 @@ fn names_of<'a>(streams: &'a [String], prefix: &str, kind: &str, slot: &Slot) ->
 async fn close_groups_and_move_budgets<S: Store>(
     jetstream: &Jetstream,
     store: &S,
-    config: &Config,
+    config: &LeaseConfig,
 ) -> Result<(), OpenError> {
     let prefix = &config.prefix;
     let streams = jetstream.stream_names(jetstream.deadline()).await?;
@@ -204,19 +208,19 @@ async fn move_budget<B: Bucket>(
     below: &KeyPrefix,
 ) -> Result<(), Error> {
     set_subject(jetstream, name, format!("$KV.{name}.{}", Key::barrier())).await?;
-    let Some(old) = Nats::new(jetstream.clone(), Storage::File).open_existing(name).await? else {
+    let Some(old) = NatsStore::new(jetstream.clone(), StorageType::File).open_existing(name).await? else {
         return Err(Unknown::settled("upgrade", name, Cause::NoResponders).into());
     };
     // Every charge that the stream has accepted is stored before this write.
     old.barrier(old.deadline()).await?;
     let mut newest = BTreeMap::new();
-    let mut next = Some(Cursor::default());
+    let mut next = Some(PageCursor::default());
     while let Some(cursor) = next {
         let entries;
         (entries, next) = bulk::page(&old, cursor).await?;
         newest.extend(entries.into_iter().map(|(key, version)| (below.key(&key), version.value)));
     }
-    let moved = newest.into_iter().filter_map(|(key, value)| Some((key, records::restored(&BUDGETS, value?))));
+    let moved = newest.into_iter().filter_map(|(key, value)| Some((key, without_batches(value?))));
     create_missing(budgets, moved.collect()).await?;
     tracing::info!(bucket = name, "budget_moved");
     Ok(())
@@ -224,7 +228,9 @@ async fn move_budget<B: Bucket>(
 
 /// Stores the records whose keys have none. Another process has stored the others, and may have changed them since.
 async fn create_missing<B: Bucket>(bucket: &B, records: Vec<(Key, Bytes)>) -> Result<(), Error> {
-    let create = |(key, value)| async move { bucket.put(&key, Write::Value(value), Expect::At(0)).await.map(drop) };
+    let create = |(key, value)| async move {
+        bucket.put(&key, WriteContent::Value(value), ExpectedRevision::At(0)).await.map(drop)
+    };
     stream::iter(records).map(Ok).try_for_each_concurrent(WRITES_AT_ONCE, create).await
 }
 
@@ -240,7 +246,7 @@ pub(crate) async fn retire_older_group(
     if group.len() > OLDER_NAME_BYTES_MAX || escaped(group) != group {
         return Ok(None);
     }
-    let store = Nats::new(jetstream.clone(), Storage::File);
+    let store = NatsStore::new(jetstream.clone(), StorageType::File);
     let bucket_of = |slot| own_bucket(prefix, "group", group, slot);
     let Some(leases) = store.open_existing(&bucket_of(&LEASES)).await? else { return Ok(None) };
     let epochs = bucket_of(&EPOCHS);

@@ -2,13 +2,13 @@
 //!
 //! At most one owner holds a resource at a given epoch, and epochs only grow. A lease's epoch is its fencing token, and
 //! its *tenure* is the time from its grant to its end. After an unknown renewal the holder keeps the lease until
-//! [`Lease::good_until`]. See [`Lease::state_after`].
+//! [`Tenure::good_until`]. See [`Tenure::state_after`].
 //!
 //! There are three buckets. `leases` holds seats and presence, and its age is their TTL. `duties` holds all other
 //! leases, each with its own deadline. `epochs` holds the base of each one's tokens, and never expires.
 //!
 //! Uses [`crate::store`]. Protocol: `docs/internals/leases.md`. Requests of each operation:
-//! `tests/tests/costs/README.md`. Tests: `tests/src/cases/lease_*.rs`.
+//! `tests/costs.txt`. Tests: `tests/src/cases/lease_*.rs`.
 
 // The life of a lease. Read `claim`, `base`, `held` and `renew` first.
 mod base;
@@ -55,8 +55,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::api::ages::Ages;
-use coordproto::key::{Class, Resource};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{KeyClass, Resource};
+pub use coordproto::lease::LeaseRequest;
 use coordproto::lease::{ends_by_age, split_bar};
 use coordproto::record::lease::{TenureValue, node_of};
 use coordproto::slot::{DUTIES, DUTY_TTL_MAX, EPOCHS, LEASES};
@@ -66,29 +67,27 @@ use serde_json::Value;
 
 use self::base::TokenBase;
 use crate::broadcast::Broadcast;
-use crate::clocks::Reading;
+use crate::clocks::ClockReading;
 use crate::env::Env;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
-
 pub use base::{CHECK_LIFETIME, raise_bases};
 pub(crate) use claim::ClaimMode;
-pub use claim::{Claim, Refusal};
-pub use coordproto::lease::LeaseRequest;
+pub use claim::{LeaseClaim, Refusal};
 pub(crate) use delegated::check as check_has_deadline;
-pub use delegated::{Delegated, Grant, Occupant};
+pub use delegated::{CurrentHolder, DelegatedGrant, DelegatedLeases};
 pub(crate) use group::GroupTerms;
-pub use held::{Lease, LeaseState};
+pub use held::{LeaseState, Tenure};
 pub(crate) use migration::retire_older_group;
-pub use observe::Follower;
-pub(crate) use observe::{Interest, LeaseEvent, LeaseEvents};
-pub(crate) use offer::Handover;
-pub(crate) use operation::Family;
-pub use renew::{Release, Renew, Renewal};
+pub use observe::ChangeFollower;
+pub(crate) use observe::{ChangeInterest, LeaseEvent, LeaseEvents};
+pub(crate) use offer::HandoverResult;
+pub(crate) use operation::LeaseOperation;
+pub use renew::{ReleaseAnswer, RenewAnswer, RenewalResult};
 
 /// The settings of a fleet's leases.
 #[derive(Clone, Debug)]
-pub struct Config {
+pub struct LeaseConfig {
     /// The prefix of every bucket's name.
     pub prefix: String,
     /// The TTL of seats and presence, used when the bucket is created.
@@ -97,9 +96,9 @@ pub struct Config {
     pub replicas: u8,
 }
 
-impl Default for Config {
-    fn default() -> Config {
-        Config { prefix: "crewlet".into(), lease_ttl: Duration::from_secs(45), replicas: 1 }
+impl Default for LeaseConfig {
+    fn default() -> LeaseConfig {
+        LeaseConfig { prefix: "crewlet".into(), lease_ttl: Duration::from_secs(45), replicas: 1 }
     }
 }
 
@@ -126,16 +125,16 @@ struct LeasesInner<B> {
     group: Option<GroupTerms>,
     base_of_leases: Arc<TokenBase<B>>,
     base_of_duties: Arc<TokenBase<B>>,
-    expectations: expected::Expectations,
-    crowded: crowded::Crowded,
-    tenures: held::Tenures,
-    leftovers: leftovers::Leftovers,
-    counters: Arc<operation::Counters>,
+    expectations: expected::ExpectedRecords,
+    crowded: crowded::CrowdedClasses,
+    tenures: held::LastTenures,
+    leftovers: leftovers::AbandonedWrites,
+    counters: Arc<operation::LeaseOperationCounts>,
     clock: clock::BrokerClock,
-    ages: ages::Ages,
+    ages: ages::ObservedAges,
     /// The first is for `duties`, and the second for `leases`.
-    deadlines: [deadlines::Deadlines; 2],
-    presences: presences::Presences,
+    deadlines: [deadlines::KnownDeadlines; 2],
+    presences: presences::KnownPresences,
 }
 
 struct LeaseBuckets<B> {
@@ -185,7 +184,7 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// A setting that no broker accepts, a bucket with fewer replicas than configured, a running process of an earlier
     /// release, or unknown.
-    pub async fn open(env: Env, store: &S, config: &Config) -> Result<Leases<S>, OpenError> {
+    pub async fn open(env: Env, store: &S, config: &LeaseConfig) -> Result<Leases<S>, OpenError> {
         let spec = |slot| BucketSpec::of(slot, &config.prefix, config.lease_ttl, config.replicas);
         let specs = [&LEASES, &DUTIES, &EPOCHS].map(|slot| (slot, spec(slot)));
         for (_, spec) in &specs {
@@ -223,7 +222,7 @@ impl<S: Store> Leases<S> {
     /// # Errors
     /// Unknown, also for a record that does not decode.
     pub async fn get(&self, resource: &Resource) -> Result<Option<LeaseView>, Unknown> {
-        self.counted(Family::Get, async {
+        self.counted(LeaseOperation::Get, async {
             let inner = &self.inner;
             let with_context = |unknown: Unknown| unknown.during("get", resource.name());
             let mut found = inner.read_record(resource).await.map_err(with_context)?;
@@ -242,15 +241,15 @@ impl<S: Store> Leases<S> {
     ///
     /// # Errors
     /// Unknown. Without a quorum, a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn list(&self, class: &Class, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
-        self.counted(Family::List, self.inner.list_views(class, consistency)).await
+    pub async fn list(&self, class: &KeyClass, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
+        self.counted(LeaseOperation::List, self.inner.list_views(class, consistency)).await
     }
 
     /// As [`Leases::list`], after a new barrier. A bucket with one replica has no other leader, and needs none.
     ///
     /// # Errors
     /// Unknown.
-    pub async fn list_by_quorum(&self, class: &Class) -> Result<Vec<LeaseView>, Unknown> {
+    pub async fn list_by_quorum(&self, class: &KeyClass) -> Result<Vec<LeaseView>, Unknown> {
         let listing = Box::pin(async {
             let bucket = self.inner.bucket_of(class.as_str());
             let consistency = if bucket.replicas() > 1 {
@@ -261,7 +260,7 @@ impl<S: Store> Leases<S> {
             };
             self.inner.list_views(class, &consistency).await
         });
-        self.counted(Family::List, listing).await
+        self.counted(LeaseOperation::List, listing).await
     }
 
     /// The time of the broker that stamps the leases of a class, in one request.
@@ -277,15 +276,15 @@ impl<S: Store> Leases<S> {
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives fewer names, for up to 20 s.
-    pub async fn names(&self, class: &Class) -> Result<BTreeSet<String>, Unknown> {
-        self.counted(Family::List, async {
+    pub async fn names(&self, class: &KeyClass) -> Result<BTreeSet<String>, Unknown> {
+        self.counted(LeaseOperation::List, async {
             let bucket = self.inner.bucket_of(class.as_str());
             let asked = held::SendTime::now(&self.inner.env);
             let index = bucket.paged_index(&self.inner.filter(class.filter()), bucket.deadline()).await;
             let index = index.map_err(|unknown| unknown.during("names", class.as_str()))?;
             self.inner.clock.read(index.clock, asked);
             if self.inner.ends_by_age(class.as_str()) {
-                self.inner.follow_ages(Reading::new(index.clock, asked.at, &self.inner.env), index.last_seq, None);
+                self.inner.follow_ages(ClockReading::new(index.clock, asked.at, &self.inner.env), index.last_seq, None);
             }
             if class.as_str() == "node" && self.inner.presences_outlast_their_ttl() {
                 return Box::pin(self.inner.live_names(&index))
@@ -300,7 +299,7 @@ impl<S: Store> Leases<S> {
 
     /// A barrier from the last successful write of a lease, for a listing of its bucket. The listing begins when that
     /// write was sent.
-    pub fn barrier(&self, lease: &Lease) -> Barrier {
+    pub fn barrier(&self, lease: &Tenure) -> Barrier {
         let bucket = self.inner.bucket(lease.resource()).name().into();
         let last = lease.last();
         Barrier { bucket, key: lease.resource().key().clone(), revision: last.revision, sent: last.sent.at }
@@ -328,15 +327,15 @@ impl<B: Bucket> LeasesInner<B> {
             epochs,
             lease_ttl,
             group: None,
-            expectations: expected::Expectations::default(),
-            crowded: crowded::Crowded::default(),
-            tenures: held::Tenures::default(),
-            leftovers: leftovers::Leftovers::default(),
+            expectations: expected::ExpectedRecords::default(),
+            crowded: crowded::CrowdedClasses::default(),
+            tenures: held::LastTenures::default(),
+            leftovers: leftovers::AbandonedWrites::default(),
             counters: Arc::default(),
             clock: clock::BrokerClock::default(),
-            ages: ages::Ages::default(),
+            ages: ages::ObservedAges::default(),
             deadlines: Default::default(),
-            presences: presences::Presences::default(),
+            presences: presences::KnownPresences::default(),
         }
     }
 
@@ -358,7 +357,7 @@ impl<B: Bucket> LeasesInner<B> {
         self.group.is_some() || self.seat_ttl().is_some()
     }
 
-    async fn list_views(&self, class: &Class, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
+    async fn list_views(&self, class: &KeyClass, consistency: &ReadConsistency) -> Result<Vec<LeaseView>, Unknown> {
         let live = self.list_live(class, consistency).await?;
         Ok(live.into_iter().filter_map(|listed| listed.found.view(listed.resource, listed.expiry)).collect())
     }
@@ -366,7 +365,7 @@ impl<B: Bucket> LeasesInner<B> {
     /// The live records of a class in key order. A bound seat counts only while its presence does.
     async fn list_live(
         &self,
-        class: &Class,
+        class: &KeyClass,
         consistency: &ReadConsistency,
     ) -> Result<Vec<records::ListedRecord>, Unknown> {
         let by = self.env.now() + LIST_WITHIN;
@@ -391,7 +390,7 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// The two durations with which this process binds its seats.
-    fn binding_ages(&self) -> Option<Ages> {
+    fn binding_ages(&self) -> Option<BucketAges> {
         self.group.as_ref().map_or_else(|| self.leases.notes().ages(), |group| group.ages)
     }
 

@@ -7,9 +7,9 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::key::{Filter, Key, Resource};
-use coordproto::lease::{Expiry, ends_by_age};
-use coordproto::listing::Version;
+use coordproto::key::{Key, KeyFilter, Resource};
+use coordproto::lease::{LeaseExpiry, ends_by_age};
+use coordproto::listing::KeyVersion;
 use coordproto::record::lease::{LeaseRecord, TenureValue};
 use coordproto::slot::DUTY_TTL_MAX;
 use futures_util::StreamExt;
@@ -19,8 +19,8 @@ use tokio::sync::{mpsc, watch};
 
 use super::crowded::watch_all;
 use super::delegated::check;
-use super::operation::Family;
-use super::{Delegated, LeaseView, Leases, LeasesInner};
+use super::operation::LeaseOperation;
+use super::{DelegatedLeases, LeaseView, Leases, LeasesInner};
 use crate::env::{Env, Instant};
 use crate::store::{Bucket, Store};
 use crate::tasks::{self, Task};
@@ -30,14 +30,14 @@ const EVENTS_MAX: usize = 1024;
 
 /// Which changes a follower reports, beside a new holder, a release and a deadline.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Interest {
+pub(crate) enum ChangeInterest {
     /// A leader's new value.
     Values,
     /// Any new `meta`.
     Statuses,
 }
 
-impl<S: Store> Delegated<'_, S> {
+impl<S: Store> DelegatedLeases<'_, S> {
     /// The live lease on a resource, certified by a quorum. It writes a barrier.
     ///
     /// # Errors
@@ -50,20 +50,20 @@ impl<S: Store> Delegated<'_, S> {
             let clock = inner.clock_of(resource.class()).await?;
             let found = inner.evaluate_record(resource, inner.by_quorum(resource).await?, Some(clock)).await?;
             let live = found.filter(|found| found.live);
-            Ok::<_, Unknown>(live.and_then(|found| found.view(resource.clone(), Expiry::ByDeadline)))
+            Ok::<_, Unknown>(live.and_then(|found| found.view(resource.clone(), LeaseExpiry::ByDeadline)))
         });
-        Ok(self.0.counted(Family::Get, read).no_if(Option::is_none).await?)
+        Ok(self.0.counted(LeaseOperation::Get, read).no_if(Option::is_none).await?)
     }
 
     /// Follows the leases of one class that `filter` selects, until the result is dropped. Seats and presences are allowed.
-    pub fn follower(&self, filter: Filter) -> Follower {
-        self.0.follower(filter, Interest::Values)
+    pub fn follower(&self, filter: KeyFilter) -> ChangeFollower {
+        self.0.follower(filter, ChangeInterest::Values)
     }
 }
 
 impl<S: Store> Leases<S> {
-    /// See [`Delegated::follower`].
-    pub(crate) fn follower(&self, filter: Filter, interest: Interest) -> Follower {
+    /// See [`DelegatedLeases::follower`].
+    pub(crate) fn follower(&self, filter: KeyFilter, interest: ChangeInterest) -> ChangeFollower {
         let inner = self.inner.clone();
         let env = inner.env.clone();
         let (hint, hints) = watch::channel(None);
@@ -72,19 +72,19 @@ impl<S: Store> Leases<S> {
             let changed = |clock, _: LeaseEvent| drop(hint.send_replace(Some(Ok((clock, inner.env.now())))));
             hint.send_replace(Some(Err(inner.follow(&filter, by_age, interest, changed).await)));
         }));
-        Follower { env, hints, _task: task }
+        ChangeFollower { env, hints, _task: task }
     }
 
     /// Follows one lease that has its own deadline, and reports each change in order.
     pub(crate) fn events(&self, resource: &Resource) -> LeaseEvents {
         let inner = self.inner.clone();
-        let filter = Filter::only(resource.key());
+        let filter = KeyFilter::only(resource.key());
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let task = tasks::spawn(Box::pin(async move {
             let sender = Mutex::new(Some(sender));
             let pass_on = |_, event| drop(sender.lock().take_if(|sender| sender.try_send(event).is_err()));
             // The reader's own reads find the changes after the end, and report an outage.
-            let _ended = inner.follow(&filter, false, Interest::Values, pass_on).await;
+            let _ended = inner.follow(&filter, false, ChangeInterest::Values, pass_on).await;
         }));
         LeaseEvents { events, _task: task }
     }
@@ -95,7 +95,7 @@ pub(crate) enum LeaseEvent {
     /// It follows from now on.
     Opened,
     /// This version has another holder or value than the one before.
-    Written(Version),
+    Written(KeyVersion),
     /// A deadline has passed without a renewal.
     Overdue,
 }
@@ -107,16 +107,16 @@ pub(crate) struct LeaseEvents {
 }
 
 /// Tells a reader of leases when to read them again.
-pub struct Follower {
+pub struct ChangeFollower {
     env: Env,
-    hints: watch::Receiver<Hint>,
+    hints: watch::Receiver<LastChange>,
     _task: Task<()>,
 }
 
 /// The broker's time at the last change, and when that arrived. `None` until the consumer is open.
-type Hint = Option<Result<(Timestamp, Instant), Unknown>>;
+type LastChange = Option<Result<(Timestamp, Instant), Unknown>>;
 
-impl Follower {
+impl ChangeFollower {
     /// Waits until it follows. A read that begins after this call covers all changes so far.
     ///
     /// # Errors
@@ -142,7 +142,7 @@ impl Follower {
     /// Waits for a change, or until `by`. A replica that is cut off delivers no change, and no error.
     ///
     /// # Errors
-    /// As [`Follower::until_open`].
+    /// As [`ChangeFollower::until_open`].
     pub async fn until_changed(&mut self, by: Instant) -> Result<(), Unknown> {
         match self.env.within(by, self.hints.changed()).await {
             Ok(_) => self.until_open().await,
@@ -154,9 +154,9 @@ impl Follower {
 impl<B: Bucket> LeasesInner<B> {
     async fn follow(
         &self,
-        filter: &Filter,
+        filter: &KeyFilter,
         by_age: bool,
-        interest: Interest,
+        interest: ChangeInterest,
         changed: impl Fn(Timestamp, LeaseEvent),
     ) -> Unknown {
         let env = &self.env;
@@ -221,14 +221,15 @@ struct FollowedTenure {
 }
 
 impl FollowedTenure {
-    fn of(version: &Version, interest: Interest) -> Result<Option<FollowedTenure>, Cause> {
+    fn of(version: &KeyVersion, interest: ChangeInterest) -> Result<Option<FollowedTenure>, Cause> {
         let record = LeaseRecord::of(version)?;
         Ok(record.filter(|record| record.owner.is_some()).and_then(|record| {
-            let meta = record.meta.as_ref().filter(|meta| interest == Interest::Statuses || TenureValue::is(meta));
+            let meta =
+                record.meta.as_ref().filter(|meta| interest == ChangeInterest::Statuses || TenureValue::is(meta));
             Some(FollowedTenure {
                 token: record.epoch?,
                 meta: BuildHasherDefault::<DefaultHasher>::default().hash_one(meta),
-                deadline: record.deadline(version.written, Expiry::ByDeadline),
+                deadline: record.deadline(version.written, LeaseExpiry::ByDeadline),
             })
         }))
     }

@@ -11,18 +11,18 @@ use std::time::Duration;
 use coordproto::answer::{Error, Landing, Unknown};
 use coordproto::key::Resource;
 use coordproto::lease::KnownVersion;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use coordproto::record::lease::LeaseRecord;
 
-use super::delegated::{Act, check};
+use super::delegated::{TenureAction, check};
 use super::held::lasts;
-use super::operation::Family;
-use super::{Delegated, Grant, Occupant};
+use super::operation::LeaseOperation;
+use super::{CurrentHolder, DelegatedGrant, DelegatedLeases};
 use crate::store::{Bucket, Store};
 
 /// What became of a release that was offered to a waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Handover {
+pub(crate) enum HandoverResult {
     /// The waiter has replaced the tenure.
     Stored,
     /// Another write has changed the record.
@@ -31,18 +31,18 @@ pub(crate) enum Handover {
     Unknown,
 }
 
-impl<S: Store> Delegated<'_, S> {
+impl<S: Store> DelegatedLeases<'_, S> {
     /// The last write of the tenure at `epoch`, if that is live and `is_holder` accepts its owner and its TTL.
     pub(crate) async fn last_grant(
         &self,
         resource: &Resource,
         epoch: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Option<Grant>, Error> {
+    ) -> Result<Option<DelegatedGrant>, Error> {
         check(resource)?;
         let inner = &self.0.inner;
         let base = inner.base(resource).last_known();
-        let Some(Version { revision, written, value: Some(value) }) = inner.duties.get(resource.key()).await? else {
+        let Some(KeyVersion { revision, written, value: Some(value) }) = inner.duties.get(resource.key()).await? else {
             return Ok(None);
         };
         let record = LeaseRecord::decode(&value, revision);
@@ -54,31 +54,36 @@ impl<S: Store> Delegated<'_, S> {
         };
         let is_live = inner.may_be_live(resource.class(), &record, revision, written).await?;
         let version = KnownVersion { revision, token: epoch, base };
-        Ok(is_live.then(|| Grant { owner, epoch, sent: inner.env.now(), lasts: lasts(ttl), ttl, version }))
+        Ok(is_live.then(|| DelegatedGrant { owner, epoch, sent: inner.env.now(), lasts: lasts(ttl), ttl, version }))
     }
 
-    /// As [`Delegated::release`], for a live tenure whose holder the caller has checked. `offer` asks the first waiter for
+    /// As [`DelegatedLeases::release`], for a live tenure whose holder the caller has checked. `offer` asks the first waiter for
     /// the write.
     pub(crate) async fn hand_over(
         &self,
         resource: &Resource,
-        tenure: Grant,
-        offer: impl Future<Output = Handover>,
-    ) -> Result<Result<Grant, Occupant>, Error> {
+        tenure: DelegatedGrant,
+        offer: impl Future<Output = HandoverResult>,
+    ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         let release = Box::pin(async {
             let handover = offer.await;
-            if handover == Handover::Stored {
+            if handover == HandoverResult::Stored {
                 return Ok(Ok(tenure));
             }
-            let waiter_may_write = handover == Handover::Unknown;
-            match self.0.inner.act(Act::Release, resource, tenure.epoch, |owner, _| owner == tenure.owner).await {
+            let waiter_may_write = handover == HandoverResult::Unknown;
+            match self
+                .0
+                .inner
+                .act(TenureAction::Release, resource, tenure.epoch, |owner, _| owner == tenure.owner)
+                .await
+            {
                 // The tenure was live at the offer and has ended since, so the waiter's write may have released it.
                 Ok(Err(occupant)) if waiter_may_write && occupant.epoch != Some(tenure.epoch) => Ok(Ok(tenure)),
                 Err(Error::Unknown(unknown)) if waiter_may_write => Err(unknown.after(Landing::InFlight).into()),
                 answer => answer,
             }
         });
-        let released = self.0.counted(Family::Release, release).no_if(Result::is_err).await;
+        let released = self.0.counted(LeaseOperation::Release, release).no_if(Result::is_err).await;
         released.map_err(|error| error.during("release", resource.name()))
     }
 }

@@ -4,15 +4,15 @@
 
 use super::Leases;
 use crate::metrics::Operations;
-use crate::metrics::answers::{Answer, Answers};
-use crate::metrics::counted::Counted;
-use crate::metrics::histogram::Histogram;
+use crate::metrics::answers::{AnswerCounts, OperationEnd};
+use crate::metrics::counted::CountedOperation;
+use crate::metrics::histogram::LatencyHistogram;
 use crate::metrics::table::LEASE_FAMILIES;
-use crate::store::{Bucket, Store};
+use crate::store::Store;
 
 /// In the order of [`LEASE_FAMILIES`].
 #[derive(Clone, Copy)]
-pub(crate) enum Family {
+pub(crate) enum LeaseOperation {
     Claim,
     Renew,
     Release,
@@ -21,32 +21,43 @@ pub(crate) enum Family {
 }
 
 #[derive(Default)]
-pub(super) struct Counters {
-    answers: [Answers; LEASE_FAMILIES.len()],
+pub(crate) struct LeaseOperationCounts {
+    answers: [AnswerCounts; LEASE_FAMILIES.len()],
     /// The times of claims, renewals and releases.
-    times: Histogram,
+    pub(crate) writes: LatencyHistogram,
+    pub(crate) reads: LatencyHistogram,
+    pub(crate) listings: LatencyHistogram,
+}
+
+impl LeaseOperationCounts {
+    /// The answers of every family.
+    pub(crate) fn operations(&self) -> impl Iterator<Item = Operations> {
+        self.answers.iter().zip(LEASE_FAMILIES).map(|(answers, family)| answers.snapshot(family))
+    }
 }
 
 impl<S: Store> Leases<S> {
     #[inline]
-    pub(super) fn counted<F: Future<Output = Result<T, E>>, T, E>(&self, family: Family, work: F) -> Counted<'_, F, T> {
+    pub(super) fn counted<F: Future<Output = Result<T, E>>, T, E>(
+        &self,
+        family: LeaseOperation,
+        work: F,
+    ) -> CountedOperation<'_, F, T> {
         let inner = &self.inner;
         let times = match family {
-            Family::Claim | Family::Renew | Family::Release => &inner.counters.times,
-            Family::Get => &inner.leases.notes().counters.reads,
-            Family::List => &inner.leases.notes().counters.listings,
+            LeaseOperation::Claim | LeaseOperation::Renew | LeaseOperation::Release => &inner.counters.writes,
+            LeaseOperation::Get => &inner.counters.reads,
+            LeaseOperation::List => &inner.counters.listings,
         };
-        Counted::new(&inner.env, &inner.counters.answers[family as usize], times, work)
+        CountedOperation::new(&inner.env, &inner.counters.answers[family as usize], times, work)
     }
 
     /// Counts an operation that ended before it began to ask the store. It has no time.
-    pub(crate) fn count_unsent(&self, family: Family, answer: Answer) {
+    pub(crate) fn count_unsent(&self, family: LeaseOperation, answer: OperationEnd) {
         self.inner.counters.answers[family as usize].add(answer);
     }
 
-    /// The answers of every family, and the times of the group `lease`.
-    pub(crate) fn counts(&self) -> (impl Iterator<Item = Operations>, &Histogram) {
-        let Counters { answers, times } = &*self.inner.counters;
-        (answers.iter().zip(LEASE_FAMILIES).map(|(answers, family)| answers.snapshot(family)), times)
+    pub(crate) fn counts(&self) -> &LeaseOperationCounts {
+        &self.inner.counters
     }
 }

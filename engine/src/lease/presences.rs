@@ -3,16 +3,16 @@
 //! A group's ended presences would stay for three hours, and each read of the names would pay for them. So they are
 //! purged, and in a group a missing presence has ended.
 //!
-//! Uses [`coordproto::lease::Bond`]. Proof: `docs/internals/leases.md`. Tests: `tests/src/cases/lease_bound.rs`.
+//! Uses [`coordproto::lease::BindingState`]. Proof: `docs/internals/leases.md`. Tests: `tests/src/cases/lease_bound.rs`.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::key::{Class, Filter, Key, Resource};
-use coordproto::lease::{Bond, Expiry};
-use coordproto::listing::Index;
-use coordproto::record::lease::Under;
+use coordproto::key::{Key, KeyClass, KeyFilter, Resource};
+use coordproto::lease::{BindingState, LeaseExpiry};
+use coordproto::listing::KeyIndex;
+use coordproto::record::lease::BoundPresence;
 use futures_util::future::try_join;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -22,7 +22,7 @@ use super::{Leases, LeasesInner, ROUNDS, contended};
 use crate::env::Instant;
 use crate::shared_check::SharedCheck;
 use crate::store::replace::purge_revision;
-use crate::store::{Bucket, Expect, Put, ReadConsistency, Store, Write};
+use crate::store::{Bucket, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use crate::tasks;
 
 /// For how many tenures a process remembers a check. At the limit it forgets them all.
@@ -35,37 +35,37 @@ const CLOSES_MAX: usize = 2;
 const PURGES_MAX: usize = 16;
 
 /// Whether a tenure has ended.
-type Check = Arc<SharedCheck<Result<bool, Error>>>;
+type PresenceCheck = Arc<SharedCheck<Result<bool, Error>>>;
 
 /// What a process knows about the presences of its fleet.
 #[derive(Default)]
-pub(super) struct Presences {
+pub(super) struct KnownPresences {
     /// By owner and fencing token.
-    checks: Mutex<HashMap<(String, u64), Check>>,
+    checks: Mutex<HashMap<(String, u64), PresenceCheck>>,
     /// The live ones, each with the instant at which it may have ended.
     live: Mutex<BTreeMap<Key, Instant>>,
 }
 
 impl FoundRecord {
     /// The presence and the owner of a bound seat.
-    fn bound(&self) -> Option<(&Under, &str)> {
+    fn bound(&self) -> Option<(&BoundPresence, &str)> {
         self.under().zip(self.record.as_ref()?.owner.as_deref())
     }
 
     /// What this version of a presence says about a seat.
-    fn bond(&self, (under, owner): (&Under, &str)) -> Bond {
+    fn bond(&self, (under, owner): (&BoundPresence, &str)) -> BindingState {
         under.judge(owner, self.revision, self.record.as_ref(), self.live)
     }
 
     fn own_deadline(&self) -> Timestamp {
-        self.record.as_ref().map_or(self.written, |record| record.deadline(self.written, Expiry::ByDeadline))
+        self.record.as_ref().map_or(self.written, |record| record.deadline(self.written, LeaseExpiry::ByDeadline))
     }
 
     /// Lets a bound seat end with its presence.
     fn follow(&mut self, presence: &FoundRecord) {
         match self.bound().map(|seat| presence.bond(seat)) {
-            Some(Bond::Held) => self.ends_by = presence.own_deadline(),
-            Some(Bond::Expired | Bond::Ended) => self.live = false,
+            Some(BindingState::Held) => self.ends_by = presence.own_deadline(),
+            Some(BindingState::Expired | BindingState::Ended) => self.live = false,
             _ => {}
         }
     }
@@ -79,18 +79,18 @@ impl<S: Store> Leases<S> {
 }
 
 impl<B: Bucket> LeasesInner<B> {
-    fn resource_of(&self, under: &Under) -> Result<Resource, Unknown> {
+    fn resource_of(&self, under: &BoundPresence) -> Result<Resource, Unknown> {
         let name = format!("node:{}", under.node);
         self.resource(&name).map_err(|error| Unknown::settled("read", name, Cause::undecodable(error)))
     }
 
     /// The reading of the clock also shows a process that seats have been bound since it opened the bucket.
-    async fn presence(&self, resource: &Resource, under: &Under) -> Result<Option<FoundRecord>, Unknown> {
+    async fn presence(&self, resource: &Resource, under: &BoundPresence) -> Result<Option<FoundRecord>, Unknown> {
         let key = resource.key();
         let (mut version, clock) = try_join(self.leases.get(key), self.clock_of(resource.class())).await?;
         if version.is_none() && self.group.is_some() {
             // A leader that was deposed before the presence began has no record either.
-            let only = Filter::only(key);
+            let only = KeyFilter::only(key);
             let found =
                 self.leases.since(&only, std::slice::from_ref(key), under.since, self.leases.deadline()).await?;
             version = found.into_iter().next().map(|(_, version)| version);
@@ -116,7 +116,7 @@ impl<B: Bucket> LeasesInner<B> {
         consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<(), Unknown> {
-        let listed = self.list_all(&Class::node(), consistency, by).await?;
+        let listed = self.list_all(&KeyClass::node(), consistency, by).await?;
         let by_node = listed.iter().filter_map(|it| Some((it.resource.name().strip_prefix("node:")?, &it.found)));
         let presences: HashMap<&str, &FoundRecord> = by_node.collect();
         seats.retain_mut(|ListedRecord { found, .. }| {
@@ -144,19 +144,19 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// Writes a release over the presence if it has expired. A late renewal expects the same revision, so only one is stored.
-    async fn close(&self, seat: (&Under, &str)) -> Result<bool, Error> {
+    async fn close(&self, seat: (&BoundPresence, &str)) -> Result<bool, Error> {
         let resource = self.resource_of(seat.0)?;
         let mut found = self.presence(&resource, seat.0).await?;
         for _ in 0..ROUNDS {
             let Some(presence) = found else { return Ok(self.group.is_some()) };
             let bond = presence.bond(seat);
-            let Some(record) = presence.record.filter(|_| bond == Bond::Expired) else {
-                return Ok(bond == Bond::Ended);
+            let Some(record) = presence.record.filter(|_| bond == BindingState::Expired) else {
+                return Ok(bond == BindingState::Ended);
             };
-            let release = Write::Value(record.released().encode());
-            found = match self.leases.put(resource.key(), release, Expect::At(presence.revision)).await? {
-                Put::Stored(_) => return Ok(true),
-                Put::Conflict(other) => self.evaluate_record(&resource, other, None).await?,
+            let release = WriteContent::Value(record.released().encode());
+            found = match self.leases.put(resource.key(), release, ExpectedRevision::At(presence.revision)).await? {
+                PutAnswer::Stored(_) => return Ok(true),
+                PutAnswer::Conflict(other) => self.evaluate_record(&resource, other, None).await?,
             };
         }
         Err(contended("close", &resource).into())
@@ -170,9 +170,11 @@ impl<B: Bucket> LeasesInner<B> {
         {
             let leases = self.leases.clone();
             let resource = resource.clone();
-            let over = Expect::At(found.revision);
+            let over = ExpectedRevision::At(found.revision);
             tasks::detach(async move {
-                if let Err(error) = leases.put(resource.key(), Write::Value(record.released().encode()), over).await {
+                if let Err(error) =
+                    leases.put(resource.key(), WriteContent::Value(record.released().encode()), over).await
+                {
                     tracing::debug!(%resource, %error, "lapsed_lease_not_released");
                 }
             });
@@ -194,8 +196,8 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// The names of the live presences in an index. It reads the records that were not live, and all once one may have ended.
-    pub(super) async fn live_names(&self, index: &Index) -> Result<BTreeSet<String>, Unknown> {
-        let class = Class::node();
+    pub(super) async fn live_names(&self, index: &KeyIndex) -> Result<BTreeSet<String>, Unknown> {
+        let class = KeyClass::node();
         let now = self.env.now();
         let mut known = self.presences.live.lock().clone();
         self.deadlines_of(class.as_str()).reached(index.last_seq, index.clock, self.resets(), now);

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
 use coordproto::clock::MARGIN;
-use coordproto::key::{Class, Key, Resource};
-use coordproto::lease::{Expiry, ends_by_age};
-use coordproto::listing::Version;
-use coordproto::record::lease::{LeaseRecord, Under};
+use coordproto::key::{Key, KeyClass, Resource};
+use coordproto::lease::{LeaseExpiry, ends_by_age};
+use coordproto::listing::KeyVersion;
+use coordproto::record::lease::{BoundPresence, LeaseRecord};
 use futures_util::future::try_join;
 use jiff::Timestamp;
 
 use super::held::SendTime;
 use super::{LeaseView, LeasesInner};
-use crate::clocks::Reading;
+use crate::clocks::ClockReading;
 use crate::env::Instant;
 use crate::store::{Bucket, ReadConsistency};
 
@@ -36,7 +36,7 @@ pub(super) struct FoundRecord {
 
 impl FoundRecord {
     /// The version as a record that is not live.
-    fn decode(Version { revision, written, value }: &Version) -> Result<FoundRecord, Cause> {
+    fn decode(KeyVersion { revision, written, value }: &KeyVersion) -> Result<FoundRecord, Cause> {
         let decoded = value.as_deref().map(|value| LeaseRecord::decode_with_base(value, *revision)).transpose()?;
         let (record, claim_base) = decoded.unzip();
         let claim_base = claim_base.flatten();
@@ -55,12 +55,12 @@ impl FoundRecord {
     }
 
     /// The presence that a bound seat ends with.
-    pub(super) fn under(&self) -> Option<&Under> {
+    pub(super) fn under(&self) -> Option<&BoundPresence> {
         self.record.as_ref()?.under.as_deref()
     }
 
     /// The lease that readers see. `None` for a released record, and for an older protocol's unfinished claim.
-    pub(super) fn view(self, resource: Resource, expiry: Expiry) -> Option<LeaseView> {
+    pub(super) fn view(self, resource: Resource, expiry: LeaseExpiry) -> Option<LeaseView> {
         let record = self.record?;
         let deadline = record.deadline(self.written, expiry).min(self.ends_by);
         Some(LeaseView {
@@ -79,7 +79,7 @@ impl FoundRecord {
 /// One record of a listing.
 pub(super) struct ListedRecord {
     pub(super) resource: Resource,
-    pub(super) expiry: Expiry,
+    pub(super) expiry: LeaseExpiry,
     pub(super) found: FoundRecord,
 }
 
@@ -91,12 +91,12 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// Whether a record ends by the rules of [`deadlines`](super::deadlines), which allow for a wrong clock.
-    pub(super) fn has_deadline(&self, record: &LeaseRecord, expiry: Expiry) -> bool {
-        record.needs_clock(expiry) && (expiry == Expiry::ByDeadline || self.seat_ttl().is_some())
+    pub(super) fn has_deadline(&self, record: &LeaseRecord, expiry: LeaseExpiry) -> bool {
+        record.needs_clock(expiry) && (expiry == LeaseExpiry::ByDeadline || self.seat_ttl().is_some())
     }
 
-    pub(super) fn expiry(&self, resource: &Resource) -> Expiry {
-        if self.ends_by_age(resource.class()) { Expiry::ByAge(self.age()) } else { Expiry::ByDeadline }
+    pub(super) fn expiry(&self, resource: &Resource) -> LeaseExpiry {
+        if self.ends_by_age(resource.class()) { LeaseExpiry::ByAge(self.age()) } else { LeaseExpiry::ByDeadline }
     }
 
     /// Reads a resource's record, and the broker's clock if only that can tell whether it is live.
@@ -115,7 +115,7 @@ impl<B: Bucket> LeasesInner<B> {
     pub(super) async fn evaluate_record(
         &self,
         resource: &Resource,
-        version: Option<Version>,
+        version: Option<KeyVersion>,
         clock: Option<Timestamp>,
     ) -> Result<Option<FoundRecord>, Unknown> {
         let Some(version) = version else { return Ok(None) };
@@ -152,7 +152,7 @@ impl<B: Bucket> LeasesInner<B> {
         }
     }
 
-    fn was_live_at(&self, found: &FoundRecord, class: &str, expiry: Expiry, now: Timestamp) -> bool {
+    fn was_live_at(&self, found: &FoundRecord, class: &str, expiry: LeaseExpiry, now: Timestamp) -> bool {
         let Some(record) = &found.record else { return false };
         if record.owner.is_some() && self.has_deadline(record, expiry) {
             !self.deadlines_of(class).has_ended((found.revision, found.written), record.ttl(), now)
@@ -164,7 +164,7 @@ impl<B: Bucket> LeasesInner<B> {
     /// Every live record of a class in key order. A bound seat counts as live.
     pub(super) async fn list(
         &self,
-        class: &Class,
+        class: &KeyClass,
         consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<Vec<ListedRecord>, Unknown> {
@@ -184,7 +184,7 @@ impl<B: Bucket> LeasesInner<B> {
     /// Every record of a class in key order, live or not.
     pub(super) async fn list_all(
         &self,
-        class: &Class,
+        class: &KeyClass,
         consistency: &ReadConsistency,
         by: Instant,
     ) -> Result<Vec<ListedRecord>, Unknown> {
@@ -194,7 +194,7 @@ impl<B: Bucket> LeasesInner<B> {
         self.clock.read(listing.clock, asked);
         if self.ends_by_age(class.as_str()) {
             let written = listing.entries.iter().map(|(_, version)| version.written).max();
-            self.follow_ages(Reading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
+            self.follow_ages(ClockReading::new(listing.clock, asked.at, &self.env), listing.last_seq, written);
         }
         self.evaluate_records(class, listing.entries, listing.clock).await
     }
@@ -202,8 +202,8 @@ impl<B: Bucket> LeasesInner<B> {
     /// Decides which of these versions were live at `clock`.
     pub(super) async fn evaluate_records(
         &self,
-        class: &Class,
-        entries: Vec<(Key, Version)>,
+        class: &KeyClass,
+        entries: Vec<(Key, KeyVersion)>,
         clock: Timestamp,
     ) -> Result<Vec<ListedRecord>, Unknown> {
         let mut listed = Vec::with_capacity(entries.len());

@@ -12,21 +12,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
 use coordproto::lease::KnownVersion;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use coordproto::record::lease::LeaseRecord;
 use futures_util::future::{Either, join_all, try_join};
 use futures_util::stream::{self, StreamExt};
 use serde_json::Value;
 
-use super::expected::Expected;
-use super::held::{LastWrite, Lease, LeaseState, SendTime};
-use super::operation::Family;
-use super::{Handover, Leases, LeasesInner, ROUNDS, contended};
-use crate::election;
+use super::expected::ExpectedRecord;
+use super::held::{LastWrite, LeaseState, SendTime, Tenure};
+use super::operation::LeaseOperation;
+use super::{HandoverResult, Leases, LeasesInner, ROUNDS, contended};
 use crate::env::{Env, Instant};
-use crate::metrics::answers::Answer;
+use crate::failover;
+use crate::metrics::answers::OperationEnd;
 use crate::priority::Priority;
-use crate::store::{Bucket, Expect, Put, Store, Write};
+use crate::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent};
 
 /// The most renewals under way: twice what a connection sends at once. Each takes several kilobytes while it waits.
 const RENEWALS_IN_FLIGHT_MAX: usize = 2048;
@@ -37,20 +37,20 @@ const SILENCE_BEFORE_BARRIER: Duration = Duration::from_secs(1);
 /// The definite answer to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "a holder that lost its lease has to stop"]
-pub enum Renew {
+pub enum RenewAnswer {
     /// The lease has a new deadline.
     Extended,
     /// The lease is over: expired, released, or replaced by a later epoch. Claim it again.
     Lost,
 }
 
-impl Lease {
+impl Tenure {
     /// What the holder may do after a renewal. An unknown renewal changes nothing, and the holder's own bound ends the
     /// lease.
-    pub fn state_after(&self, renewal: &Result<Renew, Unknown>, env: &Env) -> LeaseState {
+    pub fn state_after(&self, renewal: &Result<RenewAnswer, Unknown>, env: &Env) -> LeaseState {
         match renewal {
-            Ok(Renew::Lost) => return LeaseState::Expired,
-            Ok(Renew::Extended) => {}
+            Ok(RenewAnswer::Lost) => return LeaseState::Expired,
+            Ok(RenewAnswer::Extended) => {}
             // One line for each lease of the node, so log it at debug level.
             Err(unknown) => tracing::debug!(%unknown, "lease_renewal_unanswered"),
         }
@@ -60,9 +60,9 @@ impl Lease {
 
 /// One result of a burst.
 #[derive(Clone, Debug)]
-pub struct Renewal {
+pub struct RenewalResult {
     /// The result, as for [`renew`](Leases::renew).
-    pub answer: Result<Renew, Unknown>,
+    pub answer: Result<RenewAnswer, Unknown>,
     /// When the result arrived.
     pub at: Instant,
 }
@@ -70,7 +70,7 @@ pub struct Renewal {
 /// The definite answer to a release.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "a lease that was not held any more may have been a peer's for a while"]
-pub enum Release {
+pub enum ReleaseAnswer {
     /// The lease was held until now.
     Released,
     /// The lease was no longer held. A new holder's lease is unchanged.
@@ -82,9 +82,9 @@ impl<S: Store> Leases<S> {
     ///
     /// # Errors
     /// Unknown, also when the record exceeds the broker's current limit. The lease is then good until
-    /// [`Lease::good_until`].
-    pub async fn renew(&self, lease: &Lease) -> Result<Renew, Unknown> {
-        self.counted(Family::Renew, async {
+    /// [`Tenure::good_until`].
+    pub async fn renew(&self, lease: &Tenure) -> Result<RenewAnswer, Unknown> {
+        self.counted(LeaseOperation::Renew, async {
             match self.inner.renew(lease, None).await {
                 Ok(renew) => Ok(renew),
                 Err(Error::Unknown(unknown)) => Err(unknown.during("renew", lease.resource().name())),
@@ -92,7 +92,7 @@ impl<S: Store> Leases<S> {
                 Err(Error::BadArgument(error)) => Err(too_large("renew", lease, &error)),
             }
         })
-        .no_if(|renew| *renew == Renew::Lost)
+        .no_if(|renew| *renew == RenewAnswer::Lost)
         .await
     }
 
@@ -100,29 +100,29 @@ impl<S: Store> Leases<S> {
     ///
     /// # Errors
     /// Data that nests too deep or makes the record too large; or unknown, as for [`renew`](Leases::renew).
-    pub async fn renew_with(&self, lease: &Lease, meta: Value) -> Result<Renew, Error> {
-        self.counted(Family::Renew, async {
+    pub async fn renew_with(&self, lease: &Tenure, meta: Value) -> Result<RenewAnswer, Error> {
+        self.counted(LeaseOperation::Renew, async {
             coordproto::record::check_depth("meta", &meta)?;
             let renewed = self.inner.renew(lease, Some(&meta)).await;
             renewed.map_err(|error| error.during("renew", lease.resource().name()))
         })
-        .no_if(|renew| *renew == Renew::Lost)
+        .no_if(|renew| *renew == RenewAnswer::Lost)
         .await
     }
 
     /// Renews many leases in one pipelined burst, with one request each. The results are in the order of the leases.
-    pub async fn renew_all(&self, leases: &[Lease]) -> Vec<Renewal> {
+    pub async fn renew_all(&self, leases: &[Tenure]) -> Vec<RenewalResult> {
         self.renew_burst(leases, None).await
     }
 
     /// Renews the leases. `reply_by` may extend the usual deadline.
-    async fn renew_burst(&self, leases: &[Lease], reply_by: Option<Instant>) -> Vec<Renewal> {
+    async fn renew_burst(&self, leases: &[Tenure], reply_by: Option<Instant>) -> Vec<RenewalResult> {
         let renewals = if leases.len() <= RENEWALS_IN_FLIGHT_MAX {
             let all = join_all(leases.iter().map(|lease| async {
                 let answer = self.renew(lease).await;
-                Renewal { answer, at: self.inner.env.now() }
+                RenewalResult { answer, at: self.inner.env.now() }
             }));
-            Either::Left(election::wait_for_replies(reply_by, all))
+            Either::Left(failover::wait_for_replies(reply_by, all))
         } else {
             Either::Right(Box::pin(self.renew_in_window(leases)))
         };
@@ -133,7 +133,7 @@ impl<S: Store> Leases<S> {
     /// answers.
     ///
     /// A slow leader has until `reply_by`, because a copy would only queue behind the burst and then conflict with it.
-    pub(crate) async fn renew_all_through_election(&self, leases: &[Lease], reply_by: Instant) -> Vec<Renewal> {
+    pub(crate) async fn renew_all_through_election(&self, leases: &[Tenure], reply_by: Instant) -> Vec<RenewalResult> {
         let sent = self.inner.env.now();
         tokio::select! {
             biased;
@@ -147,7 +147,7 @@ impl<S: Store> Leases<S> {
     /// Completes when a barrier that was sent after the renewals has its reply, and they still have none.
     ///
     /// A busy leader answers in order. So this shows that the renewals were lost, and do not just wait in a queue.
-    async fn until_overtaken(&self, leases: &[Lease], sent: Instant, reply_by: Instant) {
+    async fn until_overtaken(&self, leases: &[Tenure], sent: Instant, reply_by: Instant) {
         let inner = &self.inner;
         let overdue = inner.leases.deadline()..reply_by;
         let is_silent = |bucket: &&S::Bucket| {
@@ -156,7 +156,7 @@ impl<S: Store> Leases<S> {
                 .filter(|lease| !lease.is_over() && inner.bucket(lease.resource()).name() == bucket.name());
             // After the usual deadline, one missing reply is enough: the leader may have died within the burst.
             let pick = if overdue.contains(&inner.env.now()) { Instant::min } else { Instant::max };
-            own.map(Lease::written).reduce(pick).is_some_and(|confirmed| confirmed < sent)
+            own.map(Tenure::written).reduce(pick).is_some_and(|confirmed| confirmed < sent)
         };
         loop {
             inner.env.sleep(SILENCE_BEFORE_BARRIER).await;
@@ -174,7 +174,7 @@ impl<S: Store> Leases<S> {
 
     /// Renews more leases than may be in flight: each begins when an earlier one has ended. Those that are left at the
     /// deadline are not sent.
-    async fn renew_in_window(&self, leases: &[Lease]) -> Vec<Renewal> {
+    async fn renew_in_window(&self, leases: &[Tenure]) -> Vec<RenewalResult> {
         let env = &self.inner.env;
         let by = self.inner.leases.deadline();
         let renewals = stream::iter(0..leases.len()).map(|index| async move {
@@ -182,10 +182,10 @@ impl<S: Store> Leases<S> {
             let answer = if env.now() < by {
                 self.renew(lease).await
             } else {
-                self.count_unsent(Family::Renew, Answer::Timeout);
+                self.count_unsent(LeaseOperation::Renew, OperationEnd::Timeout);
                 Err(Unknown::settled("renew", lease.resource().name(), Cause::Timeout))
             };
-            (index, Renewal { answer, at: env.now() })
+            (index, RenewalResult { answer, at: env.now() })
         });
         let mut renewals: Vec<_> = renewals.buffer_unordered(RENEWALS_IN_FLIGHT_MAX).collect().await;
         renewals.sort_unstable_by_key(|(index, _)| *index);
@@ -197,7 +197,7 @@ impl<S: Store> Leases<S> {
     ///
     /// # Errors
     /// Unknown. The lease then ends at its deadline.
-    pub async fn release(&self, lease: &Lease) -> Result<Release, Unknown> {
+    pub async fn release(&self, lease: &Tenure) -> Result<ReleaseAnswer, Unknown> {
         self.counted_release(lease, self.inner.release(lease)).await
     }
 
@@ -205,47 +205,47 @@ impl<S: Store> Leases<S> {
     /// write.
     pub(crate) async fn hand_over(
         &self,
-        lease: &Lease,
-        offer: impl Future<Output = Handover>,
-    ) -> Result<Release, Unknown> {
+        lease: &Tenure,
+        offer: impl Future<Output = HandoverResult>,
+    ) -> Result<ReleaseAnswer, Unknown> {
         self.counted_release(lease, self.inner.hand_over(lease, offer)).await
     }
 
     fn counted_release(
         &self,
-        lease: &Lease,
-        release: impl Future<Output = Result<Release, Error>>,
-    ) -> impl Future<Output = Result<Release, Unknown>> {
-        self.counted(Family::Release, async {
+        lease: &Tenure,
+        release: impl Future<Output = Result<ReleaseAnswer, Error>>,
+    ) -> impl Future<Output = Result<ReleaseAnswer, Unknown>> {
+        self.counted(LeaseOperation::Release, async {
             match release.await {
                 Ok(release) => Ok(release),
                 Err(Error::Unknown(unknown)) => Err(unknown.during("release", lease.resource().name())),
                 Err(Error::BadArgument(error)) => Err(too_large("release", lease, &error)),
             }
         })
-        .no_if(|release| *release == Release::NotHeld)
+        .no_if(|release| *release == ReleaseAnswer::NotHeld)
     }
 }
 
-fn too_large(op: &'static str, lease: &Lease, error: &BadArgument) -> Unknown {
+fn too_large(op: &'static str, lease: &Tenure, error: &BadArgument) -> Unknown {
     Unknown::settled(op, lease.resource().name(), Cause::TooLarge(error.to_string().into()))
 }
 
 impl<B: Bucket> LeasesInner<B> {
-    async fn renew(&self, lease: &Lease, meta: Option<&Value>) -> Result<Renew, Error> {
+    async fn renew(&self, lease: &Tenure, meta: Option<&Value>) -> Result<RenewAnswer, Error> {
         let renewed = match Priority::Renewal.run(self.try_renew(lease, meta)).await {
             // The record is gone with its bucket, and the next new handle can claim the lease.
-            Err(Error::Unknown(Unknown { cause: Cause::BucketLost(_), .. })) => Renew::Lost,
+            Err(Error::Unknown(Unknown { cause: Cause::BucketLost(_), .. })) => RenewAnswer::Lost,
             answer => answer?,
         };
-        if renewed == Renew::Lost || self.has_gone_back(lease) {
+        if renewed == RenewAnswer::Lost || self.has_gone_back(lease) {
             lease.end();
-            return Ok(Renew::Lost);
+            return Ok(RenewAnswer::Lost);
         }
         Ok(renewed)
     }
 
-    async fn try_renew(&self, lease: &Lease, meta: Option<&Value>) -> Result<Renew, Error> {
+    async fn try_renew(&self, lease: &Tenure, meta: Option<&Value>) -> Result<RenewAnswer, Error> {
         let is_valid = match lease.state(&self.env) {
             LeaseState::Valid { .. } => true,
             // The monotonic clock may have missed a suspension, so ask the broker's clock.
@@ -259,26 +259,27 @@ impl<B: Bucket> LeasesInner<B> {
             {
                 tracing::debug!(resource = %lease.resource(), %error, "lapsed_lease_not_released");
             }
-            return Ok(Renew::Lost);
+            return Ok(RenewAnswer::Lost);
         }
         let mut last = lease.last();
         for _ in 0..ROUNDS {
             if lease.is_over()
                 || lease.presence().is_some_and(|presence| presence.state(&self.env) == LeaseState::Expired)
             {
-                return Ok(Renew::Lost);
+                return Ok(RenewAnswer::Lost);
             }
             let sent = SendTime::now(&self.env);
             if let Some(meta) = meta {
                 last.value = with_meta(&last, meta)?;
             }
             self.bind(lease, &mut last)?;
-            let write = Write::Value(last.value.clone());
+            let write = WriteContent::Value(last.value.clone());
             let first_sent = lease.note_send(last.revision, sent);
-            let put = self.bucket(lease.resource()).put(lease.resource().key(), write, Expect::At(last.revision));
+            let put =
+                self.bucket(lease.resource()).put(lease.resource().key(), write, ExpectedRevision::At(last.revision));
             let (revision, stored_write_sent) = match put.await? {
-                Put::Stored(revision) => (revision, sent),
-                Put::Conflict(found) => match own_record(lease, found)? {
+                PutAnswer::Stored(revision) => (revision, sent),
+                PutAnswer::Conflict(found) => match own_record(lease, found)? {
                     // The record has these very bytes: from this write, or from an earlier one whose reply was lost.
                     // The deadline must count from the earlier send.
                     Some(found) if found.value == last.value => (found.revision, first_sent),
@@ -286,7 +287,7 @@ impl<B: Bucket> LeasesInner<B> {
                         last = found.into_next_write(last)?;
                         continue;
                     }
-                    None => return Ok(Renew::Lost),
+                    None => return Ok(RenewAnswer::Lost),
                 },
             };
             last.revision = revision;
@@ -295,13 +296,13 @@ impl<B: Bucket> LeasesInner<B> {
             lease.note_stored(last.clone());
             // Write again if the stored write may be an earlier one, or if the reply took as long as the lease lasts.
             if stored_write_sent == sent && lease.state(&self.env) != LeaseState::Expired {
-                return Ok(Renew::Extended);
+                return Ok(RenewAnswer::Extended);
             }
         }
         Err(contended("renew", lease.resource()).into())
     }
 
-    async fn release(&self, lease: &Lease) -> Result<Release, Error> {
+    async fn release(&self, lease: &Tenure) -> Result<ReleaseAnswer, Error> {
         let state = lease.state(&self.env);
         // The holder's bound is earlier than the broker's deadline, so an unbound lease may still be held after it.
         let was_held = state != LeaseState::Expired || (lease.presence().is_none() && self.is_live(lease).await?);
@@ -309,7 +310,11 @@ impl<B: Bucket> LeasesInner<B> {
         self.finish_release(lease, state, was_held).await
     }
 
-    async fn hand_over(&self, lease: &Lease, offer: impl Future<Output = Handover>) -> Result<Release, Error> {
+    async fn hand_over(
+        &self,
+        lease: &Tenure,
+        offer: impl Future<Output = HandoverResult>,
+    ) -> Result<ReleaseAnswer, Error> {
         let state = lease.state(&self.env);
         if !matches!(state, LeaseState::Valid { .. }) {
             return self.release(lease).await;
@@ -317,11 +322,11 @@ impl<B: Bucket> LeasesInner<B> {
         // The waiter may work as soon as it has the offer, so no handle may show the lease as held by then.
         lease.end();
         let handover = offer.await;
-        if handover == Handover::Stored {
-            return Ok(Release::Released);
+        if handover == HandoverResult::Stored {
+            return Ok(ReleaseAnswer::Released);
         }
         match self.finish_release(lease, state, true).await {
-            Err(Error::Unknown(unknown)) if handover == Handover::Unknown => {
+            Err(Error::Unknown(unknown)) if handover == HandoverResult::Unknown => {
                 Err(unknown.after(Landing::InFlight).into())
             }
             answer => answer,
@@ -329,7 +334,7 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// Writes the release of a lease that has ended. `state` and `was_held` are from just before its end.
-    async fn finish_release(&self, lease: &Lease, state: LeaseState, was_held: bool) -> Result<Release, Error> {
+    async fn finish_release(&self, lease: &Tenure, state: LeaseState, was_held: bool) -> Result<ReleaseAnswer, Error> {
         let released = match self.write_released(lease, true).await? {
             RecordAfterRelease::Released => was_held,
             // Before this holder's bound, only its release can let another holder in. So the release was stored,
@@ -337,15 +342,15 @@ impl<B: Bucket> LeasesInner<B> {
             RecordAfterRelease::Taken => matches!(state, LeaseState::Valid { until } if self.env.now() < until),
             RecordAfterRelease::Nothing => false,
         };
-        Ok(if released { Release::Released } else { Release::NotHeld })
+        Ok(if released { ReleaseAnswer::Released } else { ReleaseAnswer::NotHeld })
     }
 
     /// Writes a released record over this tenure's record. Unless `any_claim` is set, it spares a record that another
     /// process of this owner wrote.
-    pub(super) async fn write_released(&self, lease: &Lease, any_claim: bool) -> Result<RecordAfterRelease, Error> {
+    pub(super) async fn write_released(&self, lease: &Tenure, any_claim: bool) -> Result<RecordAfterRelease, Error> {
         // Two cases need no write. Releasing a presence would free seats that still work, so it is left to expire. And
         // a seat whose presence has expired is free already.
-        let has_expired = |presence: &Lease| presence.is_over() && presence.good_until() <= self.env.now();
+        let has_expired = |presence: &Tenure| presence.is_over() && presence.good_until() <= self.env.now();
         if lease.has_seats() || lease.presence().is_some_and(has_expired) {
             return Ok(RecordAfterRelease::Released);
         }
@@ -359,18 +364,20 @@ impl<B: Bucket> LeasesInner<B> {
             let resource = lease.resource();
             let base = self.base(resource).last_known();
             let stored_at = |revision| {
-                self.expect(resource, Expected::Free(KnownVersion { revision, token: lease.epoch(), base }));
+                self.expect(resource, ExpectedRecord::Free(KnownVersion { revision, token: lease.epoch(), base }));
                 RecordAfterRelease::Released
             };
-            let write = Write::Value(released.clone());
-            match self.bucket(resource).put(resource.key(), write, Expect::At(last.revision)).await? {
-                Put::Stored(revision) => return Ok(stored_at(revision)),
+            let write = WriteContent::Value(released.clone());
+            match self.bucket(resource).put(resource.key(), write, ExpectedRevision::At(last.revision)).await? {
+                PutAnswer::Stored(revision) => return Ok(stored_at(revision)),
                 // Only the holder writes such a record while its lease lasts.
-                Put::Conflict(Some(version)) if version.value.as_ref() == Some(&released) => {
+                PutAnswer::Conflict(Some(version)) if version.value.as_ref() == Some(&released) => {
                     return Ok(stored_at(version.revision));
                 }
-                Put::Conflict(None | Some(Version { value: None, .. })) => return Ok(RecordAfterRelease::Nothing),
-                Put::Conflict(found) => match own_record(lease, found)? {
+                PutAnswer::Conflict(None | Some(KeyVersion { value: None, .. })) => {
+                    return Ok(RecordAfterRelease::Nothing);
+                }
+                PutAnswer::Conflict(found) => match own_record(lease, found)? {
                     Some(found) if any_claim || found.record.claim == claim_id_of(&last)? => {
                         last = found.into_next_write(last)?
                     }
@@ -382,7 +389,7 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// Whether the record still gives this tenure the resource, on the broker's clock.
-    async fn is_live(&self, lease: &Lease) -> Result<bool, Error> {
+    async fn is_live(&self, lease: &Tenure) -> Result<bool, Error> {
         let bucket = self.bucket(lease.resource());
         let resource = lease.resource();
         let (found, clock) = try_join(bucket.get(resource.key()), bucket.clock()).await?;
@@ -424,8 +431,8 @@ fn claim_id_of(last: &LastWrite) -> Result<Option<String>, Error> {
 }
 
 /// Decodes a version, if it belongs to this lease's tenure.
-fn own_record(lease: &Lease, found: Option<Version>) -> Result<Option<OwnRecord>, Error> {
-    let Some(Version { revision, value: Some(value), .. }) = found else { return Ok(None) };
+fn own_record(lease: &Tenure, found: Option<KeyVersion>) -> Result<Option<OwnRecord>, Error> {
+    let Some(KeyVersion { revision, value: Some(value), .. }) = found else { return Ok(None) };
     let record = LeaseRecord::decode(&value, revision).map_err(|cause| undecodable(lease, cause))?;
     Ok(record.is_tenure(lease.owner(), lease.epoch()).then_some(OwnRecord { revision, value, record }))
 }
@@ -435,6 +442,6 @@ fn with_meta(last: &LastWrite, meta: &Value) -> Result<Bytes, Error> {
     Ok(LeaseRecord { meta: Some(meta.clone()), ..record }.encode())
 }
 
-fn undecodable(lease: &Lease, cause: Cause) -> Unknown {
+fn undecodable(lease: &Tenure, cause: Cause) -> Unknown {
     Unknown::settled("read", lease.resource().name(), cause)
 }

@@ -18,11 +18,11 @@ use coordproto::lease::LeaseRequest;
 use coordproto::record::lease::LeaseRecord;
 
 use super::LeasesInner;
-use super::leftovers::Leftover;
+use super::leftovers::AbandonedWrite;
 use crate::backoff::Backoff;
 use crate::env::Instant;
 use crate::priority::Priority;
-use crate::store::{Bucket, Put, Write, write_once};
+use crate::store::{Bucket, PutAnswer, WriteContent, write_once};
 
 /// The longest wait between two tries while the store does not reply.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
@@ -40,7 +40,7 @@ pub(super) struct RollbackGuard<'a, B: Bucket> {
     pub(super) record: LeaseRecord,
     /// The version that a rollback replaces: that of the write in doubt, or the claim's own. `None` if there is nothing to
     /// roll back.
-    armed: Option<Predecessor>,
+    armed: Option<ReplacedVersion>,
     writes: u32,
     has_stored: bool,
     is_forbidden: bool,
@@ -48,15 +48,15 @@ pub(super) struct RollbackGuard<'a, B: Bucket> {
 
 /// The version of the record that a claim replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Predecessor {
+pub(super) struct ReplacedVersion {
     /// The revision that the claim's write expects, 0 for no record.
     pub(super) revision: u64,
     /// The record's fencing token. A rollback stores at least this one.
     pub(super) epoch: Option<u64>,
 }
 
-impl Predecessor {
-    pub(super) const ABSENT: Predecessor = Predecessor { revision: 0, epoch: None };
+impl ReplacedVersion {
+    pub(super) const ABSENT: ReplacedVersion = ReplacedVersion { revision: 0, epoch: None };
 }
 
 /// What a rollback needs to recognise a claim's record, and to release it.
@@ -69,7 +69,7 @@ pub(super) struct RollbackTarget {
 
 /// The result of one write of a rollback.
 #[derive(PartialEq)]
-pub(super) enum Rollback {
+pub(super) enum RollbackResult {
     Settled,
     /// The claim's write was stored first, and the next try must release it.
     Overtaken,
@@ -100,7 +100,7 @@ impl<'a, B: Bucket> RollbackGuard<'a, B> {
     }
 
     /// Call it before the claim writes over `predecessor`. Returns the record to write, with an id of its own.
-    pub(super) fn begin_write(&mut self, predecessor: Predecessor) -> &mut LeaseRecord {
+    pub(super) fn begin_write(&mut self, predecessor: ReplacedVersion) -> &mut LeaseRecord {
         self.armed = Some(predecessor);
         if let Some(id) = self.record.claim.as_mut().filter(|_| self.writes > 0) {
             id.replace_range(CLAIM_ID_BYTES.., &format!("{:x}", self.writes));
@@ -112,7 +112,7 @@ impl<'a, B: Bucket> RollbackGuard<'a, B> {
     /// The write was stored with this token.
     pub(super) fn note_stored(&mut self, revision: u64, token: u64) {
         let epoch = self.armed.and_then(|predecessor| predecessor.epoch).max(Some(token));
-        self.armed = Some(Predecessor { revision, epoch });
+        self.armed = Some(ReplacedVersion { revision, epoch });
         self.has_stored = true;
     }
 
@@ -162,8 +162,8 @@ async fn roll_back<B: Bucket>(
     let mut round = 0;
     while inner.env.now() < until {
         match release(inner, resource, &mut target).await {
-            Ok(Rollback::Overtaken) => {}
-            Ok(Rollback::Settled) => {
+            Ok(RollbackResult::Overtaken) => {}
+            Ok(RollbackResult::Settled) => {
                 tracing::debug!(%resource, "lease_given_back");
                 return;
             }
@@ -177,7 +177,7 @@ async fn roll_back<B: Bucket>(
     }
     tracing::warn!(%resource, "lease_give_back_abandoned");
     // A leader without a quorum may still have the write in its log.
-    inner.leave(Leftover::Claim(resource.clone(), Box::new(target)));
+    inner.leave(AbandonedWrite::Claim(resource.clone(), Box::new(target)));
 }
 
 /// Writes the release once. If it finds the claim's record instead, it aims `target` at that.
@@ -185,14 +185,16 @@ pub(super) async fn release<B: Bucket>(
     inner: &LeasesInner<B>,
     resource: &Resource,
     target: &mut RollbackTarget,
-) -> Result<Rollback, Error> {
-    let write = Write::Value(target.record.clone().released().encode());
+) -> Result<RollbackResult, Error> {
+    let write = WriteContent::Value(target.record.clone().released().encode());
     let put = write_once(inner.bucket(resource), resource.key(), write, target.expected_revision).await?;
     // Stored, or refused because there is no record. Either way the write in doubt can never be stored.
-    let Put::Conflict(Some(version)) = put else { return Ok(Rollback::Settled) };
+    let PutAnswer::Conflict(Some(version)) = put else { return Ok(RollbackResult::Settled) };
     let found = LeaseRecord::of(&version).map_err(|cause| Unknown::settled("give back", resource.name(), cause))?;
-    let Some(own) = found.filter(|found| have_one_claim(found, &target.record)) else { return Ok(Rollback::Settled) };
+    let Some(own) = found.filter(|found| have_one_claim(found, &target.record)) else {
+        return Ok(RollbackResult::Settled);
+    };
     target.record.epoch = target.record.epoch.max(own.epoch);
     target.expected_revision = version.revision;
-    Ok(Rollback::Overtaken)
+    Ok(RollbackResult::Overtaken)
 }

@@ -10,7 +10,7 @@ use super::table::CAUSES;
 
 /// How an operation ended. The causes follow yes and no, in the order of [`CAUSES`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub enum OperationEnd {
     Yes,
     No,
     Disconnected,
@@ -25,42 +25,42 @@ pub(crate) enum Answer {
     Cancelled,
 }
 
-const FIRST_CAUSE: usize = Answer::Disconnected as usize;
+const FIRST_CAUSE: usize = OperationEnd::Disconnected as usize;
 const ANSWERS: usize = FIRST_CAUSE + CAUSES.len();
 
 /// The error of an operation.
-pub(crate) trait Failure {
+pub trait OperationError {
     /// `None` for a bad argument: the store was not asked, so no operation is counted.
-    fn answer(&self) -> Option<Answer>;
+    fn answer(&self) -> Option<OperationEnd>;
 }
 
-impl Failure for Unknown {
-    fn answer(&self) -> Option<Answer> {
+impl OperationError for Unknown {
+    fn answer(&self) -> Option<OperationEnd> {
         Some(match self.cause {
-            Cause::Disconnected => Answer::Disconnected,
-            Cause::Timeout => Answer::Timeout,
-            Cause::NoResponders | Cause::Leaderless => Answer::NoLeader,
-            Cause::Unavailable { .. } | Cause::BucketLost(_) => Answer::Unavailable,
-            Cause::Stale { .. } | Cause::Refused => Answer::Stale,
-            Cause::Garbage(_) | Cause::Undecodable(_) | Cause::LaterProtocol(_) => Answer::Unreadable,
-            Cause::Contended { .. } | Cause::EarlierUnfinished | Cause::EarlierInDoubt => Answer::Contended,
-            Cause::TooMany { .. } | Cause::TooLarge(_) => Answer::TooLarge,
+            Cause::Disconnected => OperationEnd::Disconnected,
+            Cause::Timeout => OperationEnd::Timeout,
+            Cause::NoResponders | Cause::Leaderless => OperationEnd::NoLeader,
+            Cause::Unavailable { .. } | Cause::BucketLost(_) | Cause::BucketUnusable(_) => OperationEnd::Unavailable,
+            Cause::Stale { .. } | Cause::Refused => OperationEnd::Stale,
+            Cause::Garbage(_) | Cause::Undecodable(_) | Cause::LaterProtocol(_) => OperationEnd::Unreadable,
+            Cause::Contended { .. } | Cause::EarlierUnfinished | Cause::EarlierInDoubt => OperationEnd::Contended,
+            Cause::TooMany { .. } | Cause::TooLarge(_) => OperationEnd::TooLarge,
         })
     }
 }
 
-impl Failure for Error {
-    fn answer(&self) -> Option<Answer> {
+impl OperationError for Error {
+    fn answer(&self) -> Option<OperationEnd> {
         self.unknown()?.answer()
     }
 }
 
 /// The counters of one family.
 #[derive(Debug, Default)]
-pub(crate) struct Answers([AtomicU64; ANSWERS]);
+pub(crate) struct AnswerCounts([AtomicU64; ANSWERS]);
 
-impl Answers {
-    pub(crate) fn add(&self, answer: Answer) {
+impl AnswerCounts {
+    pub(crate) fn add(&self, answer: OperationEnd) {
         self.0[answer as usize].fetch_add(1, Relaxed);
     }
 
@@ -89,12 +89,12 @@ impl Operations {
 
     /// Operations that were granted, stored or found, and complete listings.
     pub fn yes(&self) -> u64 {
-        self.counts[Answer::Yes as usize]
+        self.counts[OperationEnd::Yes as usize]
     }
 
     /// Operations with a definite no: refused, lost, already there, in conflict, or absent.
     pub fn no(&self) -> u64 {
-        self.counts[Answer::No as usize]
+        self.counts[OperationEnd::No as usize]
     }
 
     /// Operations without a trustworthy answer, for any cause.
@@ -128,7 +128,7 @@ mod tests {
             (Cause::TooMany { keys: 2, most: 1 }, "too_large"),
             (Cause::TooLarge("".into()), "too_large"),
         ] {
-            let answers = Answers::default();
+            let answers = AnswerCounts::default();
             answers.add(Unknown::settled("get", "a", cause).answer().unwrap());
             let counted = answers.snapshot("a");
             assert_eq!(counted.causes().filter(|(_, count)| *count > 0).collect::<Vec<_>>(), [(label, 1)]);

@@ -8,8 +8,8 @@ use std::task::{Context, Poll, Waker, ready};
 
 use coordproto::answer::Unknown;
 
-use super::answers::{Answer, Answers, Failure};
-use super::histogram::Histogram;
+use super::answers::{AnswerCounts, OperationEnd, OperationError};
+use super::histogram::LatencyHistogram;
 use crate::env::{Env, Instant};
 
 thread_local! {
@@ -18,11 +18,11 @@ thread_local! {
 }
 
 /// Restores [`IS_INSIDE`], also after a panic.
-struct Inside {
+struct OperationGuard {
     was_inside: bool,
 }
 
-impl Drop for Inside {
+impl Drop for OperationGuard {
     fn drop(&mut self) {
         IS_INSIDE.set(self.was_inside);
     }
@@ -31,26 +31,26 @@ impl Drop for Inside {
 pin_project_lite::pin_project! {
     /// An operation that counts itself. An `async fn` in its place would store the work twice.
     #[must_use = "an operation runs when it is awaited"]
-    pub(crate) struct Counted<'a, F, T> {
+    pub struct CountedOperation<'a, F, T> {
         #[pin]
         work: F,
         is_no: fn(&T) -> bool,
-        timer: Timer<'a>,
+        timer: OperationTimer<'a>,
     }
 }
 
-struct Timer<'a> {
+struct OperationTimer<'a> {
     env: &'a Env,
-    answers: &'a Answers,
-    times: &'a Histogram,
+    answers: &'a AnswerCounts,
+    times: &'a LatencyHistogram,
     /// Set from the first poll to the answer.
     began: Option<Instant>,
 }
 
-impl Timer<'_> {
+impl OperationTimer<'_> {
     // Otherwise the cost of each operation depends on how the compiler divides the crate.
     #[inline(always)]
-    fn end(&mut self, answer: Option<Answer>) {
+    fn end(&mut self, answer: Option<OperationEnd>) {
         if let (Some(began), Some(answer)) = (self.began.take(), answer) {
             self.answers.add(answer);
             self.times.add(self.env.now().since(began));
@@ -59,11 +59,11 @@ impl Timer<'_> {
 
     #[cold]
     fn cancel(&mut self) {
-        self.end(Some(Answer::Cancelled));
+        self.end(Some(OperationEnd::Cancelled));
     }
 }
 
-impl Drop for Timer<'_> {
+impl Drop for OperationTimer<'_> {
     #[inline]
     fn drop(&mut self) {
         if self.began.is_some() {
@@ -72,34 +72,34 @@ impl Drop for Timer<'_> {
     }
 }
 
-impl<'a, F: Future<Output = Result<T, E>>, T, E> Counted<'a, F, T> {
-    /// Every value counts as yes, unless [`Counted::no_if`] selects it.
+impl<'a, F: Future<Output = Result<T, E>>, T, E> CountedOperation<'a, F, T> {
+    /// Every value counts as yes, unless [`CountedOperation::no_if`] selects it.
     #[inline]
-    pub(crate) fn new(env: &'a Env, answers: &'a Answers, times: &'a Histogram, work: F) -> Self {
-        Counted { work, is_no: |_| false, timer: Timer { env, answers, times, began: None } }
+    pub(crate) fn new(env: &'a Env, answers: &'a AnswerCounts, times: &'a LatencyHistogram, work: F) -> Self {
+        CountedOperation { work, is_no: |_| false, timer: OperationTimer { env, answers, times, began: None } }
     }
 
     /// Selects the values that count as no.
     #[inline]
-    pub(crate) fn no_if(mut self, is_no: fn(&T) -> bool) -> Self {
+    pub fn no_if(mut self, is_no: fn(&T) -> bool) -> Self {
         self.is_no = is_no;
         self
     }
 }
 
-impl<F: Future<Output = Result<T, E>>, T, E: Failure> Future for Counted<'_, F, T> {
+impl<F: Future<Output = Result<T, E>>, T, E: OperationError> Future for CountedOperation<'_, F, T> {
     type Output = Result<T, E>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T, E>> {
         let this = self.project();
-        let inside = Inside { was_inside: IS_INSIDE.replace(true) };
+        let inside = OperationGuard { was_inside: IS_INSIDE.replace(true) };
         if !inside.was_inside && this.timer.began.is_none() {
             this.timer.began = Some(this.timer.env.now());
         }
         let result = ready!(this.work.poll(context));
         this.timer.end(match &result {
-            Ok(value) if (this.is_no)(value) => Some(Answer::No),
-            Ok(_) => Some(Answer::Yes),
+            Ok(value) if (this.is_no)(value) => Some(OperationEnd::No),
+            Ok(_) => Some(OperationEnd::Yes),
             Err(error) => error.answer(),
         });
         Poll::Ready(result)
@@ -109,9 +109,9 @@ impl<F: Future<Output = Result<T, E>>, T, E: Failure> Future for Counted<'_, F, 
 /// Public only for the benches, which measure the counting without a store.
 #[derive(Default)]
 #[non_exhaustive]
-pub struct Bench(Answers, Histogram);
+pub struct CountingBench(AnswerCounts, LatencyHistogram);
 
-impl Bench {
+impl CountingBench {
     /// Counts an operation that waits once for its reply, and does nothing else.
     pub fn count(&self, env: &Env) {
         let mut has_waited = false;
@@ -119,7 +119,7 @@ impl Bench {
             true => Poll::Ready(Ok::<_, Unknown>(true)),
             false => Poll::Pending,
         });
-        let mut counted = Counted::new(env, &self.0, &self.1, work).no_if(|is_yes| !is_yes);
+        let mut counted = CountedOperation::new(env, &self.0, &self.1, work).no_if(|is_yes| !is_yes);
         let mut context = Context::from_waker(Waker::noop());
         while Pin::new(std::hint::black_box(&mut counted)).poll(&mut context).is_pending() {}
     }

@@ -38,19 +38,19 @@ const BUCKETS: usize = BOUNDS_US.len() + 1;
 
 /// The counters of one group.
 #[derive(Debug)]
-pub(crate) struct Histogram {
+pub(crate) struct LatencyHistogram {
     counts: [AtomicU64; BUCKETS],
     /// In microseconds. Nanoseconds would overflow within a month, with 10,000 operations always under way.
     sum_us: AtomicU64,
 }
 
-impl Default for Histogram {
-    fn default() -> Histogram {
-        Histogram { counts: [const { AtomicU64::new(0) }; BUCKETS], sum_us: AtomicU64::new(0) }
+impl Default for LatencyHistogram {
+    fn default() -> LatencyHistogram {
+        LatencyHistogram { counts: [const { AtomicU64::new(0) }; BUCKETS], sum_us: AtomicU64::new(0) }
     }
 }
 
-impl Histogram {
+impl LatencyHistogram {
     pub(crate) fn add(&self, took: Duration) {
         let micros = u64::from(took.subsec_nanos().div_ceil(1000));
         let micros = took.as_secs().saturating_mul(1_000_000).saturating_add(micros);
@@ -74,7 +74,7 @@ impl Default for Latency {
 }
 
 impl Latency {
-    pub(crate) fn absorb(&mut self, histogram: &Histogram) {
+    pub(crate) fn absorb(&mut self, histogram: &LatencyHistogram) {
         for (count, more) in self.counts.iter_mut().zip(&histogram.counts) {
             *count += more.load(Relaxed);
         }
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     fn latency(times: impl IntoIterator<Item = Duration>) -> Latency {
-        let (histogram, mut latency) = (Histogram::default(), Latency::default());
+        let (histogram, mut latency) = (LatencyHistogram::default(), Latency::default());
         times.into_iter().for_each(|took| histogram.add(took));
         latency.absorb(&histogram);
         latency

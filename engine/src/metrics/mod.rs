@@ -14,10 +14,10 @@ pub mod table;
 
 pub use self::answers::Operations;
 #[doc(hidden)]
-pub use self::counted::Bench;
+pub use self::counted::CountingBench;
 pub use self::histogram::Latency;
 use self::table::{CLASSES, GROUPS};
-use crate::jetstream::Stats;
+use crate::jetstream::ConnectionStats;
 
 /// The counts of one [`Coordination`](crate::Coordination) and its clones, since it was opened.
 ///
@@ -30,7 +30,7 @@ pub struct Metrics {
     pub(crate) latencies: [Latency; GROUPS.len()],
     pub(crate) held: ByClass,
     pub(crate) lost: ByClass,
-    pub(crate) connection: Stats,
+    pub(crate) connection: ConnectionStats,
     pub(crate) is_connected: bool,
 }
 
@@ -49,7 +49,7 @@ impl Default for Metrics {
             latencies: Default::default(),
             held: ByClass::default(),
             lost: ByClass::default(),
-            connection: Stats::default(),
+            connection: ConnectionStats::default(),
             is_connected: false,
         }
     }
@@ -89,12 +89,12 @@ impl Metrics {
     }
 
     /// The connection's requests, resends and losses. All are 0 for a store in memory.
-    pub fn connection(&self) -> &Stats {
+    pub fn connection(&self) -> &ConnectionStats {
         &self.connection
     }
 
     /// Every metric in Prometheus's text format, version 0.0.4. The text always has the same series.
     pub fn prometheus(&self) -> String {
-        text::Text(self).to_string()
+        text::PrometheusText(self).to_string()
     }
 }

@@ -5,33 +5,36 @@
 use coordproto::slot::{DUTIES, EPOCHS, LEASES, SLOTS, Slot};
 
 use super::histogram::BOUNDS_US;
-use crate::jetstream::Kind;
+use crate::jetstream::RequestKind;
 
 /// A metric's name and its help text.
-pub type Row = (&'static str, &'static str);
+pub type MetricDescription = (&'static str, &'static str);
 
 /// A counter with the labels `family`, `answer` and `cause`.
-pub const OPERATIONS: Row = (
+pub const OPERATIONS: MetricDescription = (
     "crewlet_store_operations_total",
     "Operations on the coordination store, by family and answer. An unknown answer has a cause.",
 );
 /// A histogram with the label `group`.
-pub const SECONDS: Row =
+pub const SECONDS: MetricDescription =
     ("crewlet_store_operation_seconds", "How long callers waited for an operation, also for an unknown answer.");
 /// A counter with the label `kind`.
-pub const REQUESTS: Row = ("crewlet_store_requests_total", "Requests to the brokers, by kind, without resends.");
+pub const REQUESTS: MetricDescription =
+    ("crewlet_store_requests_total", "Requests to the brokers, by kind, without resends.");
 /// A counter.
-pub const RESENDS: Row = ("crewlet_store_resends_total", "Reads that were sent again after no usable reply.");
+pub const RESENDS: MetricDescription =
+    ("crewlet_store_resends_total", "Reads that were sent again after no usable reply.");
 /// A gauge.
-pub const CONNECTED: Row =
+pub const CONNECTED: MetricDescription =
     ("crewlet_store_connected", "1 while the connection to a broker is up, or the store is in memory. Otherwise 0.");
 /// A counter.
-pub const LOSSES: Row =
+pub const LOSSES: MetricDescription =
     ("crewlet_store_connection_losses_total", "Connections to a broker that ended, also by an orderly stop of it.");
 /// A gauge with the label `class`.
-pub const HELD: Row = ("crewlet_leases_held", "Leases that this process may act on now, by class.");
+pub const HELD: MetricDescription = ("crewlet_leases_held", "Leases that this process may act on now, by class.");
 /// A counter with the label `class`.
-pub const LOST: Row = ("crewlet_leases_lost_total", "Leases that ended before this process released them, by class.");
+pub const LOST: MetricDescription =
+    ("crewlet_leases_lost_total", "Leases that ended before this process released them, by class.");
 
 /// The families of lease operations.
 pub const LEASE_FAMILIES: [&str; 5] = ["lease_claim", "lease_renew", "lease_release", "lease_get", "lease_list"];
@@ -77,20 +80,20 @@ pub fn bounds() -> impl Iterator<Item = f64> {
 }
 
 /// The value of `kind`.
-pub fn kind(kind: Kind) -> &'static str {
+pub fn kind(kind: RequestKind) -> &'static str {
     match kind {
-        Kind::Publish => "publish",
-        Kind::LeaderRead => "leader_read",
-        Kind::Direct => "direct",
-        Kind::Info => "info",
-        Kind::Index => "index",
-        Kind::Purge => "purge",
-        Kind::StreamCreate => "stream_create",
-        Kind::StreamUpdate => "stream_update",
-        Kind::StreamDelete => "stream_delete",
-        Kind::ConsumerCreate => "consumer_create",
-        Kind::ConsumerDelete => "consumer_delete",
-        Kind::ConsumerNext => "consumer_next",
-        Kind::Message => "message",
+        RequestKind::Publish => "publish",
+        RequestKind::LeaderRead => "leader_read",
+        RequestKind::Direct => "direct",
+        RequestKind::Info => "info",
+        RequestKind::Index => "index",
+        RequestKind::Purge => "purge",
+        RequestKind::StreamCreate => "stream_create",
+        RequestKind::StreamUpdate => "stream_update",
+        RequestKind::StreamDelete => "stream_delete",
+        RequestKind::ConsumerCreate => "consumer_create",
+        RequestKind::ConsumerDelete => "consumer_delete",
+        RequestKind::ConsumerNext => "consumer_next",
+        RequestKind::Message => "message",
     }
 }

@@ -5,13 +5,13 @@
 use std::fmt::{self, Display, Formatter};
 
 use super::Metrics;
-use super::table::{self, CLASSES, GROUPS, NO_CAUSE, Row};
+use super::table::{self, CLASSES, GROUPS, MetricDescription, NO_CAUSE};
 use crate::jetstream::KINDS;
 
 /// Label values come from the table and need no escapes.
-pub(super) struct Text<'a>(pub(super) &'a Metrics);
+pub(super) struct PrometheusText<'a>(pub(super) &'a Metrics);
 
-impl Display for Text<'_> {
+impl Display for PrometheusText<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Metrics { operations, latencies, held, lost, connection, is_connected } = self.0;
         let name = head(f, table::OPERATIONS, "counter")?;
@@ -55,7 +55,7 @@ impl Display for Text<'_> {
 }
 
 /// Writes the comments of a metric, and returns its name.
-fn head(f: &mut Formatter<'_>, (name, help): Row, kind: &str) -> Result<&'static str, fmt::Error> {
+fn head(f: &mut Formatter<'_>, (name, help): MetricDescription, kind: &str) -> Result<&'static str, fmt::Error> {
     writeln!(f, "# HELP {name} {help}\n# TYPE {name} {kind}").map(|()| name)
 }
 

@@ -7,53 +7,53 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::api::ages::Ages;
-use coordproto::api::verdict::StreamWatermark;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, Version};
-use coordproto::record::token_base::{Term, TermState};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::jetstream::verdict::StreamWatermark;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{FullScan, KeyIndex, KeyVersion, StreamHead, StreamOrigin, StreamState, StreamTail};
+use coordproto::record::token_base::{LeaderTerm, TermState};
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::Timestamp;
 use tokio::sync::{Notify, mpsc};
 
-use super::group::Replica;
-use super::link::Reply;
-use super::scan::Scan;
-use super::{Change, Health, Link, Net, Trap};
-use crate::broadcast::Carrier;
-use crate::clocks::Reading;
-use crate::election;
+use super::group::SimReplica;
+use super::link::ReplySender;
+use super::scan::SimScan;
+use super::{LogChange, MemberHealth, SimLink, SimNet, WriteTrap};
+use crate::broadcast::SimulatedCarrier;
+use crate::clocks::ClockReading;
 use crate::env::{Env, Instant};
+use crate::failover;
 use crate::store::memory::REQUEST_WITHIN;
 use crate::store::{
-    Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Sent, VALUE_BYTES_MAX, Values, Write,
-    check_value,
+    BatchRead, Bucket, BucketNotes, BucketSpec, IncomingRequest, NewestVersion, OpenError, ScanValues, SendReply,
+    VALUE_BYTES_MAX, WriteCondition, WriteContent, check_value,
 };
 
-/// A bucket of a [`Link`].
+/// A bucket of a [`SimLink`].
 #[derive(Clone)]
 pub struct SimBucket {
-    pub(super) link: Link,
+    pub(super) link: SimLink,
     pub(super) group: usize,
     name: Arc<str>,
     age: Option<Duration>,
     replicas: u8,
-    notes: Arc<Notes>,
+    notes: Arc<BucketNotes>,
 }
 
 /// Who answers a read.
 #[derive(Clone, Copy, PartialEq)]
-enum By {
+enum ReadSource {
     Leader,
     AnyReplica,
 }
 
 /// What a member has found, its number, and the state of its replica.
-type Found<T> = (T, usize, StreamState);
+type MemberFinding<T> = (T, usize, StreamState);
 
 impl SimBucket {
-    pub(super) async fn open(link: Link, spec: &BucketSpec) -> Result<SimBucket, OpenError> {
+    pub(super) async fn open(link: SimLink, spec: &BucketSpec) -> Result<SimBucket, OpenError> {
         spec.check()?;
         let (group, age, replicas) = {
             let mut net = link.brokers.net();
@@ -62,9 +62,9 @@ impl SimBucket {
             replicas.iter_mut().try_for_each(|replica| replica.state.adopt(spec))?;
             (group, replicas[0].state.age, replicas[0].state.replicas)
         };
-        let notes = Arc::new(Notes::new(&link.env));
+        let notes = Arc::new(BucketNotes::new(&link.env));
         let bucket = SimBucket { link, group, name: spec.name.as_str().into(), age, replicas, notes };
-        bucket.standing(bucket.deadline()).await?;
+        bucket.stream_state(bucket.deadline()).await?;
         Ok(bucket)
     }
 
@@ -100,36 +100,38 @@ impl SimBucket {
         while self.link.rollbacks.lock().count == rollbacks {
             stale.notified().await;
             if self.link.brokers.net().groups[self.group].returns_at.is_some() {
-                let _stored_or_not = self.send(&Key::barrier(), Write::Value(Bytes::new()), None, by).await;
+                let _stored_or_not = self.send(&Key::barrier(), WriteContent::Value(Bytes::new()), None, by).await;
             }
         }
         Cause::Stale { answered: self.mark().seq(), known }
     }
 
-    fn saw_all(&self, entries: &[(Key, Version)]) {
+    fn saw_all(&self, entries: &[(Key, KeyVersion)]) {
         self.saw(entries.iter().map(|(_, version)| version.revision).max().unwrap_or(0));
     }
 
     fn look<T: Send + 'static>(
         &self,
         (op, about): (&'static str, &str),
-        (from, by): (By, Instant),
-        look: impl Fn(&Replica, Timestamp) -> T + Send + Sync + 'static,
-        admit: impl Fn(&Found<T>) -> Result<(), Cause> + Send + 'static,
-    ) -> BoxFuture<'_, Result<Found<T>, Unknown>> {
+        (from, by): (ReadSource, Instant),
+        look: impl Fn(&SimReplica, Timestamp) -> T + Send + Sync + 'static,
+        admit: impl Fn(&MemberFinding<T>) -> Result<(), Cause> + Send + 'static,
+    ) -> BoxFuture<'_, Result<MemberFinding<T>, Unknown>> {
         let (group, about) = (self.group, format!("{} {about}", self.name));
-        let serve = move |net: &mut Net, own, reply: &Reply<Found<T>>| {
+        let serve = move |net: &mut SimNet, own, reply: &ReplySender<MemberFinding<T>>| {
             if net.is_away(group) {
                 return;
             }
             let asked = match from {
-                By::Leader => net.leaders(group, own),
-                By::AnyReplica => (0..net.health.len()).filter(|member| net.health[*member] != Health::Dead).collect(),
+                ReadSource::Leader => net.leaders(group, own),
+                ReadSource::AnyReplica => {
+                    (0..net.health.len()).filter(|member| net.health[*member] != MemberHealth::Dead).collect()
+                }
             };
             let Some(member) = net.pick(&asked).filter(|member| net.reaches(own, *member)) else { return };
             let stale = if net.is_behind(group, member) { ", stale" } else { "" };
             if !stale.is_empty() {
-                net.reach(if from == By::Leader { "stale_leader_read" } else { "stale_replica_read" });
+                net.reach(if from == ReadSource::Leader { "stale_leader_read" } else { "stale_replica_read" });
             }
             let (clock, replica) = (net.clock(member), net.replica(group, member));
             let (found, stream) = (look(replica, clock), replica.state.standing(clock));
@@ -139,7 +141,7 @@ impl SimBucket {
             let what = format!("{op} {about}");
             let stale = Arc::new(Notify::new());
             let on_stale = stale.clone();
-            let admit = move |found: &Found<T>| admit(found).inspect_err(|_| on_stale.notify_one());
+            let admit = move |found: &MemberFinding<T>| admit(found).inspect_err(|_| on_stale.notify_one());
             let found = tokio::select! {
                 biased;
                 found = self.link.repeat(&what, by, serve, admit) => found,
@@ -154,16 +156,16 @@ impl SimBucket {
         &self,
         about: &str,
         by: Instant,
-        look: impl Fn(&Replica, Timestamp) -> T + Send + Sync + 'static,
+        look: impl Fn(&SimReplica, Timestamp) -> T + Send + Sync + 'static,
     ) -> Result<T, Unknown> {
         let (mark, asked) = (self.mark(), self.env().now());
-        let admit = move |(.., stream): &Found<T>| { mark }.admit(Timestamp::UNIX_EPOCH, stream.last_seq);
-        let (found, member, stream) = self.look(("info", about), (By::Leader, by), look, admit).await?;
+        let admit = move |(.., stream): &MemberFinding<T>| { mark }.admit(Timestamp::UNIX_EPOCH, stream.last_seq);
+        let (found, member, stream) = self.look(("info", about), (ReadSource::Leader, by), look, admit).await?;
         self.saw(stream.last_seq);
         self.notes.set_records(stream.records);
         self.notes.set_ages(self.link.brokers.net().groups[self.group].replicas[member].state.ages, stream.last_seq);
         if let Some(clocks) = self.link.clocks.get() {
-            clocks.note(&format!("m{member}"), Reading::new(stream.clock, asked, self.env()));
+            clocks.note(&format!("m{member}"), ClockReading::new(stream.clock, asked, self.env()));
         }
         Ok(found)
     }
@@ -171,16 +173,16 @@ impl SimBucket {
     /// Sends a write once, and springs the trap that waits for it.
     fn change(
         &self,
-        change: Change,
-        condition: Option<Condition>,
+        change: LogChange,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> BoxFuture<'_, Result<Sent, Unknown>> {
+    ) -> BoxFuture<'_, Result<SendReply, Unknown>> {
         let (SimBucket { link, name, .. }, group) = (self, self.group);
         let (op, about, detail) = match &change {
-            Change::Put(key, Write::Value(value)) => ("put", format!("{name} {key}"), value.len() as u64),
-            Change::Put(key, Write::Removal) => ("remove", format!("{name} {key}"), 0),
-            Change::Purge(key, through) => ("purge", format!("{name} {key}"), *through),
-            Change::PurgeAll(filter, through) => ("purge", format!("{name} {filter}"), *through),
+            LogChange::Put(key, WriteContent::Value(value)) => ("put", format!("{name} {key}"), value.len() as u64),
+            LogChange::Put(key, WriteContent::Removal) => ("remove", format!("{name} {key}"), 0),
+            LogChange::Purge(key, through) => ("purge", format!("{name} {key}"), *through),
+            LogChange::PurgeAll(filter, through) => ("purge", format!("{name} {filter}"), *through),
         };
         Box::pin(async move {
             let what = format!("{op} {about} {detail} over {:?}", condition.as_ref().map(|condition| condition.over));
@@ -189,19 +191,19 @@ impl SimBucket {
                 link.brokers.net().traps.extract_if(.., |(at, _)| about.starts_with(&**at)).next().map(|it| it.1);
             trap.inspect(|trap| link.brokers.net().note(format_args!("fault: {trap:?}")));
             match trap {
-                Some(Trap::Delay(time)) => link.stall(time, Duration::ZERO),
-                Some(Trap::DelayReply(time)) => link.stall(Duration::ZERO, time),
-                Some(Trap::Depose) => link.brokers.net().depose(name, false),
+                Some(WriteTrap::Delay(time)) => link.stall(time, Duration::ZERO),
+                Some(WriteTrap::DelayReply(time)) => link.stall(Duration::ZERO, time),
+                Some(WriteTrap::Depose) => link.brokers.net().depose(name, false),
                 _ => {}
             }
-            if trap != Some(Trap::EndBefore) {
+            if trap != Some(WriteTrap::EndBefore) {
                 link.brokers
                     .net()
                     .send(link.wire, move |net, from| net.propose(group, from, &change, condition.as_ref(), &reply));
             }
             match trap {
-                Some(Trap::EndBefore | Trap::EndAfter) => link.end(),
-                Some(Trap::LoseReply) => link.brokers.net().disconnect(link.wire),
+                Some(WriteTrap::EndBefore | WriteTrap::EndAfter) => link.end(),
+                Some(WriteTrap::LoseReply) => link.brokers.net().disconnect(link.wire),
                 _ => {}
             }
             let replied =
@@ -210,16 +212,16 @@ impl SimBucket {
         })
     }
 
-    async fn erase(&self, change: Change) -> Result<u64, Unknown> {
+    async fn erase(&self, change: LogChange) -> Result<u64, Unknown> {
         match self.change(change, None, self.env().now() + REQUEST_WITHIN).await? {
-            Sent::Stored(count) => Ok(count),
-            Sent::Refused(_) => unreachable!("a purge has no condition"),
+            SendReply::Stored(count) => Ok(count),
+            SendReply::Refused(_) => unreachable!("a purge has no condition"),
         }
     }
 }
 
 impl Bucket for SimBucket {
-    type KeyScan = Scan;
+    type KeyScan = SimScan;
 
     fn name(&self) -> &str {
         &self.name
@@ -245,30 +247,39 @@ impl Bucket for SimBucket {
         self.link.rollbacks.lock().lost.get(&self.group).is_some_and(|lost| lost.contains(&revision))
     }
 
-    fn notes(&self) -> &Notes {
+    fn notes(&self) -> &BucketNotes {
         self.notes.set_restarts(self.link.rollbacks.lock().count);
         &self.notes
     }
 
     fn deadline(&self) -> Instant {
-        election::deadline(self.env().now() + REQUEST_WITHIN)
+        failover::deadline(self.env().now() + REQUEST_WITHIN)
     }
 
-    async fn last(&self, key: &Key, known: u64, by: Instant) -> Result<Option<Last>, Unknown> {
-        let admit = move |(last, ..): &Found<Option<Last>>| match last.as_ref().map(|last| last.version.revision) {
+    async fn last(&self, key: &Key, known: u64, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
+        let admit = move |(last, ..): &MemberFinding<Option<NewestVersion>>| match last
+            .as_ref()
+            .map(|last| last.version.revision)
+        {
             Some(answered) if answered < known => Err(Cause::Stale { answered, known }),
             Some(_) | None => Ok(()),
         };
         let own = key.clone();
-        let read = self.look(("read", key.as_str()), (By::Leader, by), move |it, _| it.state.find(&own), admit);
+        let read = self.look(("read", key.as_str()), (ReadSource::Leader, by), move |it, _| it.state.find(&own), admit);
         Ok(read.await?.0.inspect(|last| self.saw(last.version.revision)))
     }
 
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        key: &Key,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
+        by: Instant,
+    ) -> Result<SendReply, Error> {
         check_value(self, key, &write)?;
         let known = self.mark().seq();
-        let sent = self.change(Change::Put(key.clone(), write), condition, by).await?;
-        if let Sent::Stored(revision) = sent {
+        let sent = self.change(LogChange::Put(key.clone(), write), condition, by).await?;
+        if let SendReply::Stored(revision) = sent {
             if revision <= known {
                 self.went_back(known, revision);
             }
@@ -278,60 +289,61 @@ impl Bucket for SimBucket {
     }
 
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        self.erase(Change::Purge(key.clone(), through)).await
+        self.erase(LogChange::Purge(key.clone(), through)).await
     }
 
-    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
-        self.erase(Change::PurgeAll(filter.clone(), through)).await.map(drop)
+    async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
+        self.erase(LogChange::PurgeAll(filter.clone(), through)).await.map(drop)
     }
 
-    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+    async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
         let mut net = self.link.brokers.net();
         (0..net.health.len()).for_each(|member| net.replica(self.group, member).state.raise_age(ages));
         Ok(())
     }
 
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         let own = filter.clone();
         let index = self.info(filter.as_str(), by, move |it, clock| it.state.index(&own, clock)).await?;
         index.map_err(|cause| Unknown::settled("index", self.name(), cause))
     }
 
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<Scan, Unknown> {
-        Scan::open(self.clone(), filter.clone(), values, 0, by).boxed().await
+    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<SimScan, Unknown> {
+        SimScan::open(self.clone(), filter.clone(), values, 0, by).boxed().await
     }
 
-    async fn scan_after(&self, after: u64, by: Instant) -> Result<Scan, Unknown> {
-        Scan::open(self.clone(), Filter::every(), Values::With, after, by).boxed().await
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<SimScan, Unknown> {
+        SimScan::open(self.clone(), KeyFilter::every(), ScanValues::With, after, by).boxed().await
     }
 
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
+    async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         let (about, names) = (names.join(","), Vec::from_iter(names.iter().map(ToString::to_string)));
-        let (copy, ..) =
-            self.look(("copy", &about), (By::AnyReplica, by), move |it, _| it.state.copy(&names), |_| Ok(())).await?;
-        if let Copy::Whole(whole) = &copy {
+        let (copy, ..) = self
+            .look(("copy", &about), (ReadSource::AnyReplica, by), move |it, _| it.state.copy(&names), |_| Ok(()))
+            .await?;
+        if let BatchRead::Whole(whole) = &copy {
             self.saw_all(&whole.entries);
         }
         Ok(copy)
     }
 
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
-        let all = |Replica { state, .. }: &Replica, _| -> Vec<_> {
+    async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
+        let all = |SimReplica { state, .. }: &SimReplica, _| -> Vec<_> {
             state.by_revision.values().map(|key| (key.clone(), state.records[key].clone())).collect()
         };
-        let (entries, ..) = self.look(("drain", ""), (By::AnyReplica, by), all, |_| Ok(())).await?;
+        let (entries, ..) = self.look(("drain", ""), (ReadSource::AnyReplica, by), all, |_| Ok(())).await?;
         let last = entries.last().map_or(0, |(_, version)| version.revision);
         self.saw(last);
-        Ok(FullScan { entries, others: 0, last, after: self.standing(by).await? })
+        Ok(FullScan { entries, others: 0, last, after: self.stream_state(by).await? })
     }
 
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
+    async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
         self.info("", by, |it, clock| it.state.standing(clock)).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
-        let describe = |it: &Replica, clock| {
-            let term = Term { created: it.created, since: Some(it.term.to_string()), ..Term::default() };
+        let describe = |it: &SimReplica, clock| {
+            let term = LeaderTerm { created: it.created, since: Some(it.term.to_string()), ..LeaderTerm::default() };
             TermState { term, stream: it.state.standing(clock) }
         };
         self.info("", by, describe).await
@@ -341,16 +353,17 @@ impl Bucket for SimBucket {
         true
     }
 
-    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+    async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
         let resets = self.link.losses() + self.link.rollbacks.lock().count;
-        let head = move |it: &Replica, clock| it.state.head(clock, Origin::new(it.created, it.leads_since, resets));
+        let head =
+            move |it: &SimReplica, clock| it.state.head(clock, StreamOrigin::new(it.created, it.leads_since, resets));
         self.info("", by, head).await.map(Some)
     }
 
-    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         let own = filter.clone();
-        let tail = move |it: &Replica, _| it.state.tail(&own, after, most);
-        let (tail, ..) = self.look(("tail", filter.as_str()), (By::AnyReplica, by), tail, |_| Ok(())).await?;
+        let tail = move |it: &SimReplica, _| it.state.tail(&own, after, most);
+        let (tail, ..) = self.look(("tail", filter.as_str()), (ReadSource::AnyReplica, by), tail, |_| Ok(())).await?;
         self.saw_all(&tail.entries);
         Ok(tail)
     }
@@ -363,7 +376,7 @@ impl Bucket for SimBucket {
             let Some((wire, process)) = process.cloned() else {
                 return reply.send(net, from, "no responders", Err(Cause::NoResponders));
             };
-            let asked = Asked::new(message, move |answer| {
+            let asked = IncomingRequest::new(message, move |answer| {
                 let mut net = brokers.net();
                 if !net.wires[wire].is_down {
                     net.send(wire, move |net, member| reply.send(net, member, "answer", Ok(answer)));
@@ -378,7 +391,7 @@ impl Bucket for SimBucket {
         replied?.map_err(|cause| Unknown::settled("ask", name, cause))
     }
 
-    async fn serve(&self, name: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
+    async fn serve(&self, name: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
         let (process, mut messages) = mpsc::unbounded_channel();
         self.link.brokers.net().served.insert((self.group, name.to_owned()), (self.link.wire, process));
         Ok(stream::poll_fn(move |context| messages.poll_recv(context)).boxed())

@@ -7,24 +7,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Cause;
-use coordproto::attempt::Trail;
+use coordproto::attempt::AttemptTrail;
 use jiff::Timestamp;
 
-use super::link::Reply;
-use super::scan::Consumer;
-use super::{Change, Commit, Health, Net};
-use crate::store::memory::State;
-use crate::store::{BucketSpec, Condition, Refusal, Sent};
+use super::link::ReplySender;
+use super::scan::SimConsumer;
+use super::{CommittedChange, LogChange, MemberHealth, SimNet};
+use crate::store::memory::BucketState;
+use crate::store::{BucketSpec, SendReply, WriteCondition, WriteRefusal};
 
-pub(super) struct Group {
+pub(super) struct RaftGroup {
     pub(super) name: Arc<str>,
-    pub(super) log: Vec<Entry>,
-    pub(super) replicas: Vec<Replica>,
+    pub(super) log: Vec<LogEntry>,
+    pub(super) replicas: Vec<SimReplica>,
     /// The winner of the last election.
     leader: usize,
     election_ends: Option<Duration>,
     elections: u64,
-    pub(super) consumers: Vec<Consumer>,
+    pub(super) consumers: Vec<SimConsumer>,
     /// When it returns from its last loss of writes. `None` if it never lost one.
     pub(super) returns_at: Option<Duration>,
     /// How many sequences its next commit skips.
@@ -32,8 +32,8 @@ pub(super) struct Group {
 }
 
 #[derive(Default)]
-pub(super) struct Replica {
-    pub(super) state: State,
+pub(super) struct SimReplica {
+    pub(super) state: BucketState,
     /// How many entries of the log it has applied.
     pub(super) applied: usize,
     /// Since when it believes that it leads.
@@ -45,47 +45,47 @@ pub(super) struct Replica {
     /// Until then it has lost its peers in this bucket, but not its clients.
     apart_until: Duration,
     was_away: bool,
-    proposed: VecDeque<Proposal>,
+    proposed: VecDeque<LogProposal>,
 }
 
-impl Replica {
+impl SimReplica {
     /// A replica that has applied nothing, and has no peers until `returns_at`.
-    pub(super) fn restarted(state: State, created: Timestamp, returns_at: Duration) -> Replica {
-        Replica { state, created, apart_until: returns_at, ..Replica::default() }
+    pub(super) fn restarted(state: BucketState, created: Timestamp, returns_at: Duration) -> SimReplica {
+        SimReplica { state, created, apart_until: returns_at, ..SimReplica::default() }
     }
 }
 
 #[derive(Clone)]
-pub(super) struct Entry {
+pub(super) struct LogEntry {
     /// The sequences that are left out before it.
     skips: u64,
-    change: Change,
-    trail: Trail,
+    change: LogChange,
+    trail: AttemptTrail,
     written: Timestamp,
 }
 
-struct Proposal {
-    entry: Entry,
+struct LogProposal {
+    entry: LogEntry,
     at: Duration,
     /// Whether it left for the followers. Only then can another leader commit it.
     is_shared: bool,
-    reply: Option<Written>,
+    reply: Option<WriteCallback>,
 }
 
 /// Takes the revision of a write, or the count of a purge.
-pub(super) type Written = Reply<Result<Sent, Cause>>;
+pub(super) type WriteCallback = ReplySender<Result<SendReply, Cause>>;
 
-impl Net {
+impl SimNet {
     /// Finds a bucket, or creates it with a leader.
     pub(super) fn open(&mut self, spec: &BucketSpec) -> usize {
         self.group(&spec.name).unwrap_or_else(|| {
             let (name, leader) = (spec.name.as_str().into(), self.below(self.health.len()));
             let replica = |member| {
                 let leads_since = (member == leader).then(|| self.clock(member));
-                Replica { state: State::new(spec), leads_since, ..Replica::default() }
+                SimReplica { state: BucketState::new(spec), leads_since, ..SimReplica::default() }
             };
             let replicas = (0..self.health.len()).map(replica).collect();
-            self.groups.push(Group {
+            self.groups.push(RaftGroup {
                 name,
                 log: Vec::new(),
                 replicas,
@@ -143,7 +143,7 @@ impl Net {
     }
 
     /// A replica, after it has expired records by its own clock.
-    pub(super) fn replica(&mut self, group: usize, member: usize) -> &mut Replica {
+    pub(super) fn replica(&mut self, group: usize, member: usize) -> &mut SimReplica {
         let clock = self.clock(member);
         let replica = &mut self.groups[group].replicas[member];
         replica.state.expire(clock);
@@ -161,7 +161,7 @@ impl Net {
     }
 
     fn has_peers(&self, group: usize, member: usize) -> bool {
-        self.health[member] == Health::Up && self.now >= self.groups[group].replicas[member].apart_until
+        self.health[member] == MemberHealth::Up && self.now >= self.groups[group].replicas[member].apart_until
     }
 
     /// The members that can vote. Empty without a majority.
@@ -171,7 +171,7 @@ impl Net {
     }
 
     fn can_commit(&self, group: usize, member: usize) -> bool {
-        let Group { leader, replicas, .. } = &self.groups[group];
+        let RaftGroup { leader, replicas, .. } = &self.groups[group];
         *leader == member && replicas[member].leads_since.is_some() && self.majority(group).contains(&member)
     }
 
@@ -180,9 +180,9 @@ impl Net {
         &mut self,
         group: usize,
         from: usize,
-        change: &Change,
-        condition: Option<&Condition>,
-        reply: &Written,
+        change: &LogChange,
+        condition: Option<&WriteCondition>,
+        reply: &WriteCallback,
     ) {
         if self.groups[group].replicas.iter().all(|replica| replica.leads_since.is_none()) {
             return reply.send(self, from, "no responders", Err(Cause::NoResponders));
@@ -190,24 +190,24 @@ impl Net {
         let (mut is_refused, mut is_taken) = (false, false);
         for member in self.leaders(group, from) {
             let (at, written, is_shared) = (self.now, self.clock(member), self.can_commit(group, member));
-            let Replica { state, proposed, .. } = self.replica(group, member);
+            let SimReplica { state, proposed, .. } = self.replica(group, member);
             let in_process =
-                |key| proposed.iter().any(|it| matches!(&it.entry.change, Change::Put(own, _) if own == key));
+                |key| proposed.iter().any(|it| matches!(&it.entry.change, LogChange::Put(own, _) if own == key));
             let admitted = match change {
-                Change::Put(key, _) if condition.is_some() && in_process(key) => Err(Refusal::Doubtful),
-                Change::Put(key, _) => state.admit(key, condition.cloned()),
-                Change::Purge(..) | Change::PurgeAll(..) => Ok(Trail::default()),
+                LogChange::Put(key, _) if condition.is_some() && in_process(key) => Err(WriteRefusal::Doubtful),
+                LogChange::Put(key, _) => state.admit(key, condition.cloned()),
+                LogChange::Purge(..) | LogChange::PurgeAll(..) => Ok(AttemptTrail::default()),
             };
             match admitted {
                 Ok(trail) => {
-                    let entry = Entry { skips: 0, change: change.clone(), trail, written };
-                    proposed.push_back(Proposal { entry, at, is_shared, reply: Some(reply.clone()) });
+                    let entry = LogEntry { skips: 0, change: change.clone(), trail, written };
+                    proposed.push_back(LogProposal { entry, at, is_shared, reply: Some(reply.clone()) });
                     let way_back = self.round_trip.map_or(Duration::from_millis(1), |both_ways| both_ways / 2);
                     self.at(self.hop() + way_back, move |net| net.commit(group, member));
                     is_taken |= is_shared;
                 }
                 Err(refusal) => {
-                    reply.send(self, member, format_args!("{refusal:?}"), Ok(Sent::Refused(refusal)));
+                    reply.send(self, member, format_args!("{refusal:?}"), Ok(SendReply::Refused(refusal)));
                     is_refused = true;
                 }
             }
@@ -221,22 +221,22 @@ impl Net {
         let sent_by = self.now.saturating_sub(self.round_trip.unwrap_or_default());
         while self.groups[group].replicas[leader].proposed.front().is_some_and(|first| first.at <= sent_by)
             && self.can_commit(group, leader)
-            && let Some(Proposal { entry, at, reply, .. }) = self.groups[group].replicas[leader].proposed.pop_front()
+            && let Some(LogProposal { entry, at, reply, .. }) = self.groups[group].replicas[leader].proposed.pop_front()
         {
             if self.now > at + Duration::from_secs(5) {
                 self.reach("late_commit");
             }
             let traced = self.trace.is_some().then(|| entry.change.clone());
             let skips = std::mem::take(&mut self.groups[group].skips);
-            self.groups[group].log.push(Entry { skips, ..entry });
+            self.groups[group].log.push(LogEntry { skips, ..entry });
             let through = self.groups[group].log.len();
             let result = self.apply(group, leader, through);
             if let Some(change) = traced {
                 let bucket = self.groups[group].name.clone();
-                self.commits.push(Commit { bucket, change, revision: result, proposed: at });
+                self.commits.push(CommittedChange { bucket, change, revision: result, proposed: at });
             }
             if let Some(reply) = reply {
-                reply.send(self, leader, format_args!("stored {result}"), Ok(Sent::Stored(result)));
+                reply.send(self, leader, format_args!("stored {result}"), Ok(SendReply::Stored(result)));
             }
             for follower in (0..self.health.len()).filter(|member| *member != leader) {
                 self.at(self.hop(), move |net| {
@@ -252,18 +252,18 @@ impl Net {
 
     /// Applies the log up to a length, and returns the result of the last entry.
     pub(super) fn apply(&mut self, group: usize, member: usize, through: usize) -> u64 {
-        let Group { log, replicas, .. } = &mut self.groups[group];
-        let (Replica { state, applied, .. }, mut result) = (&mut replicas[member], 0);
+        let RaftGroup { log, replicas, .. } = &mut self.groups[group];
+        let (SimReplica { state, applied, .. }, mut result) = (&mut replicas[member], 0);
         // The log may have lost its end since the leader sent this length.
         while *applied < through.min(log.len()) {
-            let Entry { skips, change, trail, written } = log[*applied].clone();
+            let LogEntry { skips, change, trail, written } = log[*applied].clone();
             if skips > 0 {
                 super::loss::skip(state, skips);
             }
             match change {
-                Change::Put(key, write) => result = state.write(&key, write, trail, written),
-                Change::Purge(key, through) => result = state.purge(&key, through),
-                Change::PurgeAll(filter, through) => state.purge_all(&filter, through),
+                LogChange::Put(key, write) => result = state.write(&key, write, trail, written),
+                LogChange::Purge(key, through) => result = state.purge(&key, through),
+                LogChange::PurgeAll(filter, through) => state.purge_all(&filter, through),
             }
             *applied += 1;
         }
@@ -276,8 +276,8 @@ impl Net {
         let (leader, now) = (self.groups[group].leader, self.now);
         let is_led = self.can_commit(group, leader);
         for member in 0..self.health.len() {
-            let (has_peers, is_dead) = (self.has_peers(group, member), self.health[member] == Health::Dead);
-            let Replica { leads_since, steps_down, was_away, .. } = self.groups[group].replicas[member];
+            let (has_peers, is_dead) = (self.has_peers(group, member), self.health[member] == MemberHealth::Dead);
+            let SimReplica { leads_since, steps_down, was_away, .. } = self.groups[group].replicas[member];
             let steps_down = (leads_since.is_some() && !(is_led && member == leader))
                 .then(|| steps_down.unwrap_or_else(|| now + self.between(10_000, 20_000)));
             let replica = &mut self.groups[group].replicas[member];
@@ -310,7 +310,7 @@ impl Net {
         // The writes that the last leader has kept commit late, or vanish.
         let proposed = &mut self.groups[group].replicas[before].proposed;
         while let Some(first) = proposed.pop_front_if(|first| before == winner || inherits && first.is_shared) {
-            kept.push_back(Proposal { reply: None, ..first });
+            kept.push_back(LogProposal { reply: None, ..first });
         }
         if !proposed.is_empty() {
             self.reach("vanished_write");
@@ -318,7 +318,7 @@ impl Net {
         self.note(format_args!("m{winner} leads {name}, and commits {} late", kept.len()));
         self.apply(group, winner, self.groups[group].log.len());
         let since = Some(self.clock(winner));
-        let Group { elections, replicas, .. } = &mut self.groups[group];
+        let RaftGroup { elections, replicas, .. } = &mut self.groups[group];
         *elections += 1;
         let replica = &mut replicas[winner];
         replica.term = *elections;
@@ -329,11 +329,11 @@ impl Net {
     fn catch_up(&mut self, group: usize, member: usize) {
         let applied = self.groups[group].replicas[member].applied;
         self.apply(group, member, applied + self.below(self.groups[group].log.len() - applied + 1));
-        let Group { log, replicas, .. } = &mut self.groups[group];
-        let (Replica { state, applied, was_away, .. }, mut holes) = (&mut replicas[member], 0);
+        let RaftGroup { log, replicas, .. } = &mut self.groups[group];
+        let (SimReplica { state, applied, was_away, .. }, mut holes) = (&mut replicas[member], 0);
         *was_away = *applied < log.len();
         for entry in &log[*applied..] {
-            if let Change::Put(key, _) = &entry.change {
+            if let LogChange::Put(key, _) = &entry.change {
                 holes += state.purge(key, u64::MAX);
             }
         }

@@ -9,55 +9,55 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::api::verdict::StreamWatermark;
+use coordproto::jetstream::verdict::StreamWatermark;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use super::bucket::SimBucket;
-use super::net::Wire;
-use super::{Brokers, Health, Net};
-use crate::broadcast::{Broadcast, Carrier, Message};
+use super::net::SimConnection;
+use super::{MemberHealth, SimBrokers, SimNet};
+use crate::broadcast::{Broadcast, BroadcastMessage, SimulatedCarrier};
 use crate::bursts::Bursts;
-use crate::clocks::Clocks;
+use crate::clocks::MemberClocks;
 use crate::env::{Env, Instant};
 use crate::store::{BucketSpec, OpenError, Store};
 
 /// The store of one process. Clones share the connection.
 #[derive(Clone)]
-pub struct Link {
-    pub(super) brokers: Brokers,
+pub struct SimLink {
+    pub(super) brokers: SimBrokers,
     pub(super) wire: usize,
     pub(super) env: Env,
     bursts: Bursts,
     pub(super) marks: Arc<Mutex<BTreeMap<usize, StreamWatermark>>>,
-    pub(super) rollbacks: Arc<Mutex<Rollbacks>>,
+    pub(super) rollbacks: Arc<Mutex<NoticedRollbacks>>,
     /// Takes the readings of the members' clocks, once it is set.
-    pub clocks: Arc<OnceLock<Clocks>>,
+    pub clocks: Arc<OnceLock<MemberClocks>>,
 }
 
 /// What a connection has noticed of lost writes.
 #[derive(Default)]
-pub(super) struct Rollbacks {
+pub(super) struct NoticedRollbacks {
     pub(super) count: u64,
     /// The revisions that each bucket may have lost.
     pub(super) lost: BTreeMap<usize, Range<u64>>,
 }
 
 /// Where the replies to a request go.
-pub(super) struct Reply<T> {
+pub(super) struct ReplySender<T> {
     pub(super) wire: usize,
     number: u64,
     pub(super) sender: mpsc::UnboundedSender<T>,
 }
 
-impl<T> Clone for Reply<T> {
-    fn clone(&self) -> Reply<T> {
-        Reply { sender: self.sender.clone(), ..*self }
+impl<T> Clone for ReplySender<T> {
+    fn clone(&self) -> ReplySender<T> {
+        ReplySender { sender: self.sender.clone(), ..*self }
     }
 }
 
-impl<T: Send + 'static> Reply<T> {
-    pub(super) fn send(&self, net: &mut Net, member: usize, what: impl Display, value: T) {
+impl<T: Send + 'static> ReplySender<T> {
+    pub(super) fn send(&self, net: &mut SimNet, member: usize, what: impl Display, value: T) {
         let sender = self.sender.clone();
         if net.reaches(member, net.wires[self.wire].member) {
             net.deliver(self.wire, format!("#{} m{member} {what}", self.number), move || drop(sender.send(value)));
@@ -66,12 +66,12 @@ impl<T: Send + 'static> Reply<T> {
 }
 
 /// The replies to a request, until the connection is lost.
-pub(super) struct Pending<T> {
+pub(super) struct PendingReplies<T> {
     replies: mpsc::UnboundedReceiver<T>,
     losses: watch::Receiver<u64>,
 }
 
-impl<T> Pending<T> {
+impl<T> PendingReplies<T> {
     pub(super) async fn next(&mut self, env: &Env, by: Instant) -> Result<T, Cause> {
         tokio::select! {
             biased;
@@ -82,15 +82,21 @@ impl<T> Pending<T> {
     }
 }
 
-impl Link {
+impl SimLink {
     /// Connects a process to its own member, or else to any that lives.
-    pub fn new(brokers: &Brokers, name: &str, env: Env, own: Option<usize>) -> Link {
+    pub fn new(brokers: &SimBrokers, name: &str, env: Env, own: Option<usize>) -> SimLink {
         let mut net = brokers.net();
         let (wire, member) = (net.wires.len(), own.unwrap_or_else(|| net.below(net.health.len())));
-        let is_down = net.health[member] == Health::Dead;
-        net.wires.push(Wire { name: name.to_owned(), member, roams: own.is_none(), is_down, ..Wire::default() });
+        let is_down = net.health[member] == MemberHealth::Dead;
+        net.wires.push(SimConnection {
+            name: name.to_owned(),
+            member,
+            roams: own.is_none(),
+            is_down,
+            ..SimConnection::default()
+        });
         let (bursts, (marks, clocks)) = (Bursts::on_wall_clock(env.clone()), Default::default());
-        Link { brokers: brokers.clone(), wire, env, bursts, marks, rollbacks: Arc::default(), clocks }
+        SimLink { brokers: brokers.clone(), wire, env, bursts, marks, rollbacks: Arc::default(), clocks }
     }
 
     /// Cuts the link for good. What it has sent still arrives.
@@ -119,7 +125,7 @@ impl Link {
     }
 
     /// Begins a request. After an error, nothing was sent.
-    pub(super) fn request<T>(&self, what: &str) -> Result<(Reply<T>, Pending<T>), Cause> {
+    pub(super) fn request<T>(&self, what: &str) -> Result<(ReplySender<T>, PendingReplies<T>), Cause> {
         let mut net = self.brokers.net();
         let wire = &mut net.wires[self.wire];
         if wire.is_down {
@@ -129,7 +135,7 @@ impl Link {
         let (name, number, losses) = (wire.name.clone(), wire.requests, wire.losses.subscribe());
         net.note(format_args!("{name} > #{number} {what}"));
         let (sender, replies) = mpsc::unbounded_channel();
-        Ok((Reply { wire: self.wire, number, sender }, Pending { replies, losses }))
+        Ok((ReplySender { wire: self.wire, number, sender }, PendingReplies { replies, losses }))
     }
 
     /// Counts a request that has ended without a reply.
@@ -143,7 +149,7 @@ impl Link {
         &self,
         what: &str,
         by: Instant,
-        serve: impl Fn(&mut Net, usize, &Reply<T>) + Send + Sync + 'static,
+        serve: impl Fn(&mut SimNet, usize, &ReplySender<T>) + Send + Sync + 'static,
         admit: impl Fn(&T) -> Result<(), Cause>,
     ) -> Result<T, Cause> {
         let ((reply, mut pending), serve, mut cause) = (self.request(what)?, Arc::new(serve), Cause::Timeout);
@@ -166,7 +172,7 @@ impl Link {
     }
 }
 
-impl Store for Link {
+impl Store for SimLink {
     type Bucket = SimBucket;
 
     async fn open(&self, spec: &BucketSpec) -> Result<SimBucket, OpenError> {
@@ -182,7 +188,7 @@ impl Store for Link {
     }
 }
 
-impl Carrier for Link {
+impl SimulatedCarrier for SimLink {
     fn is_connected(&self) -> bool {
         !self.brokers.net().wires[self.wire].is_down
     }
@@ -191,7 +197,7 @@ impl Carrier for Link {
         *self.brokers.net().wires[self.wire].losses.borrow()
     }
 
-    fn link(&self) -> watch::Receiver<crate::jetstream::Link> {
+    fn link(&self) -> watch::Receiver<crate::jetstream::LinkState> {
         self.brokers.net().wires[self.wire].reconnected.subscribe()
     }
 
@@ -199,7 +205,7 @@ impl Carrier for Link {
         self.brokers.net().wires[self.wire].timeouts
     }
 
-    fn carry(&self, subject: String, message: Message) -> Result<(), Unknown> {
+    fn carry(&self, subject: String, message: BroadcastMessage) -> Result<(), Unknown> {
         if !self.is_connected() {
             return Err(Unknown::settled("send", subject, Cause::Disconnected));
         }

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use coordproto::key::Filter;
+use coordproto::key::KeyFilter;
 use jiff::{SignedDuration, Timestamp};
 
-use super::Net;
-use super::group::Replica;
-use crate::store::memory::State;
+use super::SimNet;
+use super::group::SimReplica;
+use crate::store::memory::BucketState;
 
-impl Net {
+impl SimNet {
     /// The bucket loses its last `count` commits, and all of its replicas are `away` for a time. It returns with a new term.
     ///
     /// Returns its last sequence after the loss.
@@ -23,11 +23,11 @@ impl Net {
         self.groups[group].returns_at = Some(returns_at);
         for member in 0..self.health.len() {
             let replica = &mut self.groups[group].replicas[member];
-            let mut state = State::default();
+            let mut state = BucketState::default();
             state.age = replica.state.age;
             state.ages = replica.state.ages;
             state.replicas = replica.state.replicas;
-            *replica = Replica::restarted(state, replica.created, returns_at);
+            *replica = SimReplica::restarted(state, replica.created, returns_at);
             self.apply(group, member, kept);
         }
         self.at(returns_at, move |net| net.hasten_election(group));
@@ -89,9 +89,9 @@ impl Net {
 }
 
 /// Raises the last sequence, and keeps the records.
-pub(super) fn skip(state: &mut State, count: u64) {
+pub(super) fn skip(state: &mut BucketState, count: u64) {
     // A purge of everything raises the sequence, and erases only the records that it finds by their revisions.
     let by_revision = std::mem::take(&mut state.by_revision);
-    state.purge_all(&Filter::every(), state.standing(Timestamp::UNIX_EPOCH).last_seq + count);
+    state.purge_all(&KeyFilter::every(), state.standing(Timestamp::UNIX_EPOCH).last_seq + count);
     state.by_revision = by_revision;
 }

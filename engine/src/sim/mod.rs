@@ -1,4 +1,4 @@
-//! Simulated brokers: a queue of events with the effects of Raft, and a [`Link`] to them for each process.
+//! Simulated brokers: a queue of events with the effects of Raft, and a [`SimLink`] to them for each process.
 //!
 //! `engine/node/src/sim/README.md` has the model. Tests: `tests/tests/contract.rs`, and the node's `sim`.
 
@@ -12,14 +12,14 @@ mod scan;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::key::{Filter, Key};
+use coordproto::key::{Key, KeyFilter};
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 
-pub use self::link::Link;
-pub use self::net::Net;
+pub use self::link::SimLink;
+pub use self::net::SimNet;
 use crate::env::Env;
-use crate::store::Write;
+use crate::store::WriteContent;
 
 /// Makes this thread that of a simulation: blocking work runs inline after a drawn delay, and no thread may start.
 pub fn enter(draws: Env) {
@@ -31,7 +31,7 @@ pub fn enter(draws: Env) {
 
 /// What a member can do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Health {
+pub enum MemberHealth {
     /// Everything.
     Up,
     /// Nothing. It keeps its disk.
@@ -42,7 +42,7 @@ pub enum Health {
 
 /// What happens at a chosen write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trap {
+pub enum WriteTrap {
     /// Its link ends for good before it leaves.
     EndBefore,
     /// Its link ends for good after it has left.
@@ -59,21 +59,21 @@ pub enum Trap {
 
 /// An entry of a bucket's log.
 #[derive(Clone, Debug)]
-pub enum Change {
+pub enum LogChange {
     /// A value or a removal marker.
-    Put(Key, Write),
+    Put(Key, WriteContent),
     /// Erases a key up to a revision.
     Purge(Key, u64),
     /// Erases what a filter selects, up to a revision.
-    PurgeAll(Filter, u64),
+    PurgeAll(KeyFilter, u64),
 }
 
 /// A change that a majority has stored.
-pub struct Commit {
+pub struct CommittedChange {
     /// The bucket's name.
     pub bucket: Arc<str>,
     /// The change.
-    pub change: Change,
+    pub change: LogChange,
     /// The revision of a write, or the count of a purge.
     pub revision: u64,
     /// When its leader received it, in simulated time.
@@ -82,16 +82,16 @@ pub struct Commit {
 
 /// The members and their network. Clones share them.
 #[derive(Clone)]
-pub struct Brokers(Arc<Mutex<Net>>);
+pub struct SimBrokers(Arc<Mutex<SimNet>>);
 
-impl Brokers {
+impl SimBrokers {
     /// Members whose clocks show about `date` at the simulated time zero.
-    pub fn new(seed: u64, members: usize, date: Timestamp) -> Brokers {
-        Brokers(Arc::new(Mutex::new(Net::new(Env::seeded(seed), members, date))))
+    pub fn new(seed: u64, members: usize, date: Timestamp) -> SimBrokers {
+        SimBrokers(Arc::new(Mutex::new(SimNet::new(Env::seeded(seed), members, date))))
     }
 
     /// Their state, for faults and checks. Release it before any process runs.
-    pub fn net(&self) -> MutexGuard<'_, Net> {
+    pub fn net(&self) -> MutexGuard<'_, SimNet> {
         self.0.lock()
     }
 

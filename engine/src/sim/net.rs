@@ -8,40 +8,40 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::key::Key;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use jiff::Timestamp;
 use tokio::sync::{Notify, mpsc, watch};
 
-use super::group::Group;
-use super::{Commit, Health, Trap};
-use crate::broadcast::Listeners;
+use super::group::RaftGroup;
+use super::{CommittedChange, MemberHealth, WriteTrap};
+use crate::broadcast::MemoryListeners;
 use crate::env::Env;
-use crate::store::Asked;
+use crate::store::IncomingRequest;
 
 /// How often members notice faults, and clients connect again.
 const TICK: Duration = Duration::from_millis(100);
 
-type Event = Box<dyn FnOnce(&mut Net) + Send>;
+type NetEvent = Box<dyn FnOnce(&mut SimNet) + Send>;
 
 /// All that is outside the processes.
-pub struct Net {
+pub struct SimNet {
     draws: Env,
     pub(super) now: Duration,
     ticked: Duration,
-    events: BTreeMap<(Duration, u64), Event>,
+    events: BTreeMap<(Duration, u64), NetEvent>,
     numbered: u64,
     /// Signals a new event.
     pub(super) sent: Arc<Notify>,
-    pub(super) health: Vec<Health>,
+    pub(super) health: Vec<MemberHealth>,
     /// What each member's clock shows at the time zero.
     pub dates: Vec<Timestamp>,
     pub(super) clocks_stopped_at: Option<Duration>,
-    pub(super) groups: Vec<Group>,
-    pub(super) wires: Vec<Wire>,
+    pub(super) groups: Vec<RaftGroup>,
+    pub(super) wires: Vec<SimConnection>,
     /// The wire of each process that answers messages, by its bucket and name.
-    pub(super) served: BTreeMap<(usize, String), (usize, mpsc::UnboundedSender<Asked>)>,
+    pub(super) served: BTreeMap<(usize, String), (usize, mpsc::UnboundedSender<IncomingRequest>)>,
     /// Each waits for a write whose bucket, a space and key begin with its text.
-    pub traps: Vec<(String, Trap)>,
+    pub traps: Vec<(String, WriteTrap)>,
     /// Of 1,000 messages, how many are slow, and how many broadcasts are lost.
     pub noise: u64,
     /// A fixed round trip of every link, in place of drawn times.
@@ -49,14 +49,14 @@ pub struct Net {
     /// Every request, reply and fault, if it is kept.
     pub trace: Option<String>,
     /// The commits that no check has taken yet. They are kept with the trace.
-    pub commits: Vec<Commit>,
+    pub commits: Vec<CommittedChange>,
     /// The rare paths that this run has reached.
     pub reached: BTreeSet<String>,
 }
 
 /// The connection of one process.
 #[derive(Default)]
-pub(super) struct Wire {
+pub(super) struct SimConnection {
     pub(super) name: String,
     pub(super) member: usize,
     /// Whether it moves to another member when its own is dead.
@@ -65,20 +65,20 @@ pub(super) struct Wire {
     pub(super) has_ended: bool,
     pub(super) losses: watch::Sender<u64>,
     /// The state at its last reconnect.
-    pub(super) reconnected: watch::Sender<crate::jetstream::Link>,
+    pub(super) reconnected: watch::Sender<crate::jetstream::LinkState>,
     pub(super) timeouts: u64,
     pub(super) requests: u64,
     /// When its last message arrives at the member, and at the process. Later ones stay behind it.
     pub(super) arrives: [Duration; 2],
-    pub(super) listeners: Listeners,
+    pub(super) listeners: MemoryListeners,
 }
 
-impl Net {
-    pub(super) fn new(draws: Env, members: usize, date: Timestamp) -> Net {
+impl SimNet {
+    pub(super) fn new(draws: Env, members: usize, date: Timestamp) -> SimNet {
         let (now, ticked, events, numbered, sent, groups, wires) = Default::default();
         let (served, traps, noise, trace, commits, reached) = Default::default();
-        let (health, dates) = (vec![Health::Up; members], vec![date; members]);
-        Net {
+        let (health, dates) = (vec![MemberHealth::Up; members], vec![date; members]);
+        SimNet {
             draws,
             now,
             ticked,
@@ -144,10 +144,10 @@ impl Net {
     }
 
     /// Kills a member, cuts it off, or heals it.
-    pub fn set_health(&mut self, member: usize, health: Health) {
+    pub fn set_health(&mut self, member: usize, health: MemberHealth) {
         self.note(format_args!("m{member} is {health:?}"));
         self.health[member] = health;
-        if health == Health::Dead {
+        if health == MemberHealth::Dead {
             for wire in 0..self.wires.len() {
                 if self.wires[wire].member == member {
                     self.disconnect(wire);
@@ -158,7 +158,7 @@ impl Net {
     }
 
     /// The committed records of a bucket.
-    pub fn records(&self, bucket: &str) -> Option<&BTreeMap<Key, Version>> {
+    pub fn records(&self, bucket: &str) -> Option<&BTreeMap<Key, KeyVersion>> {
         let replicas = &self.groups[self.group(bucket)?].replicas;
         Some(&replicas.iter().max_by_key(|replica| replica.applied)?.state.records)
     }
@@ -183,7 +183,7 @@ impl Net {
         self.draws.below(1000) < self.noise
     }
 
-    pub(super) fn at(&mut self, due: Duration, event: impl FnOnce(&mut Net) + Send + 'static) {
+    pub(super) fn at(&mut self, due: Duration, event: impl FnOnce(&mut SimNet) + Send + 'static) {
         self.numbered += 1;
         self.events.insert((due, self.numbered), Box::new(event));
         self.sent.notify_one();
@@ -202,7 +202,7 @@ impl Net {
     }
 
     /// Sends from a process. `arrives` gets its member, also if the process has ended since.
-    pub(super) fn send(&mut self, wire: usize, arrives: impl FnOnce(&mut Net, usize) + Send + 'static) {
+    pub(super) fn send(&mut self, wire: usize, arrives: impl FnOnce(&mut SimNet, usize) + Send + 'static) {
         let (due, member) = (self.arrival(wire, 0), self.wires[wire].member);
         self.at(due, move |net| arrives(net, member));
     }
@@ -224,7 +224,10 @@ impl Net {
 
     /// Whether a message gets from one member to another.
     pub(super) fn reaches(&self, from: usize, to: usize) -> bool {
-        matches!((self.health[from], self.health[to], from == to), (Health::Up, Health::Up, _) | (Health::Cut, _, true))
+        matches!(
+            (self.health[from], self.health[to], from == to),
+            (MemberHealth::Up, MemberHealth::Up, _) | (MemberHealth::Cut, _, true)
+        )
     }
 
     pub(super) fn disconnect(&mut self, wire: usize) {
@@ -236,13 +239,13 @@ impl Net {
     }
 
     fn reconnect(&mut self, wire: usize) {
-        if let Wire { is_down: true, has_ended: false, roams, member, .. } = self.wires[wire] {
+        if let SimConnection { is_down: true, has_ended: false, roams, member, .. } = self.wires[wire] {
             let member = if roams { self.below(self.health.len()) } else { member };
             let wire = &mut self.wires[wire];
             wire.member = member;
-            wire.is_down = self.health[member] == Health::Dead;
+            wire.is_down = self.health[member] == MemberHealth::Dead;
             if !wire.is_down {
-                wire.reconnected.send_replace(crate::jetstream::Link { up: true, losses: *wire.losses.borrow() });
+                wire.reconnected.send_replace(crate::jetstream::LinkState { up: true, losses: *wire.losses.borrow() });
             }
         }
     }

@@ -6,35 +6,35 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::Filter;
+use coordproto::key::KeyFilter;
 
 use super::bucket::SimBucket;
-use super::link::{Pending, Reply};
-use super::{Health, Net};
+use super::link::{PendingReplies, ReplySender};
+use super::{MemberHealth, SimNet};
 use crate::env::Instant;
 use crate::store::memory::delivered_key;
-use crate::store::{Bucket, Delivery, KeyScan, Values};
+use crate::store::{Bucket, KeyScan, ScanValues, ScannedRecord};
 
 /// After this time without a heartbeat, a scan has lost its consumer.
 const SILENCE: Duration = Duration::from_secs(3);
 
 /// The broker's side of a scan. It sends `None` when the process misses its heartbeats.
-pub(super) struct Consumer {
+pub(super) struct SimConsumer {
     member: usize,
-    filter: Filter,
+    filter: KeyFilter,
     cursor: u64,
-    reply: Reply<Option<Delivery>>,
+    reply: ReplySender<Option<ScannedRecord>>,
 }
 
 /// A scan of a [`SimBucket`].
-pub struct Scan {
+pub struct SimScan {
     bucket: SimBucket,
-    values: Values,
+    values: ScanValues,
     to_deliver: u64,
-    deliveries: Pending<Option<Delivery>>,
+    deliveries: PendingReplies<Option<ScannedRecord>>,
 }
 
-impl Net {
+impl SimNet {
     /// Delivers a replica's new records.
     pub(super) fn feed_scans(&mut self, group: usize, member: usize) {
         self.end_scans(group);
@@ -45,14 +45,14 @@ impl Net {
         self.groups[group].consumers = consumers;
     }
 
-    fn feed(&mut self, group: usize, Consumer { member, filter, cursor, reply }: &mut Consumer) -> u64 {
+    fn feed(&mut self, group: usize, SimConsumer { member, filter, cursor, reply }: &mut SimConsumer) -> u64 {
         let state = &self.replica(group, *member).state;
         let new = state.by_revision.range(*cursor + 1..).filter(|(_, key)| filter.selects(key.as_str()));
         let new: Vec<_> = new.map(|(_, key)| (key.clone(), state.records[key].clone())).collect();
         let count = new.len() as u64;
         for ((key, version), pending) in new.into_iter().zip((0..count).rev()) {
             *cursor = version.revision;
-            reply.send(self, *member, key.clone(), Some(Delivery { key: delivered_key(key), version, pending }));
+            reply.send(self, *member, key.clone(), Some(ScannedRecord { key: delivered_key(key), version, pending }));
         }
         count
     }
@@ -71,19 +71,19 @@ impl Net {
     }
 }
 
-impl Scan {
+impl SimScan {
     pub(super) async fn open(
         bucket: SimBucket,
-        filter: Filter,
-        values: Values,
+        filter: KeyFilter,
+        values: ScanValues,
         after: u64,
         by: Instant,
-    ) -> Result<Scan, Unknown> {
+    ) -> Result<SimScan, Unknown> {
         let unknown = |cause| Unknown::settled("create consumer", bucket.name(), cause);
         let (reply, deliveries) = bucket.link.request(&format!("scan {} {filter}", bucket.name())).map_err(unknown)?;
         let (group, created) = (bucket.group, std::sync::OnceLock::new());
-        let create = move |net: &mut Net, own, opened: &Reply<u64>| {
-            let up: Vec<_> = (0..net.health.len()).filter(|member| net.health[*member] == Health::Up).collect();
+        let create = move |net: &mut SimNet, own, opened: &ReplySender<u64>| {
+            let up: Vec<_> = (0..net.health.len()).filter(|member| net.health[*member] == MemberHealth::Up).collect();
             if net.is_away(group) {
                 return;
             }
@@ -92,7 +92,7 @@ impl Scan {
                 return;
             };
             let to_deliver = *created.get_or_init(|| {
-                let mut consumer = Consumer { member, filter: filter.clone(), cursor: after, reply: reply.clone() };
+                let mut consumer = SimConsumer { member, filter: filter.clone(), cursor: after, reply: reply.clone() };
                 let count = net.feed(group, &mut consumer);
                 net.groups[group].consumers.push(consumer);
                 count
@@ -100,20 +100,20 @@ impl Scan {
             opened.send(net, member, "created", to_deliver);
         };
         let to_deliver = bucket.link.repeat("create consumer", by, create, |_| Ok(())).await.map_err(unknown)?;
-        Ok(Scan { bucket, values, to_deliver, deliveries })
+        Ok(SimScan { bucket, values, to_deliver, deliveries })
     }
 }
 
-impl KeyScan for Scan {
+impl KeyScan for SimScan {
     fn to_deliver(&self) -> u64 {
         self.to_deliver
     }
 
-    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+    async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
         let next = self.deliveries.next(self.bucket.env(), by).await.and_then(|next| next.ok_or(Cause::Timeout));
         let mut delivery = next.map_err(|cause| Unknown::settled("pass", self.bucket.name(), cause))?;
         self.bucket.saw(delivery.version.revision);
-        if self.values == Values::Without {
+        if self.values == ScanValues::Without {
             delivery.version.value = delivery.version.value.map(|_| Bytes::new());
         }
         Ok(delivery)

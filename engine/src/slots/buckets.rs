@@ -1,8 +1,7 @@
-//! Opens every bucket at boot.
+//! The buckets of all slots. A node opens every one at its start, and a program each at its first use.
 //!
-//! A node starts only when all buckets are open. If some fail, the error names all of them, so that an operator fixes them
-//! in one go. Buckets that were created stay, and the next boot uses them. [`Buckets`] is a [`Store`]: what is opened from
-//! it reuses its buckets.
+//! If some fail at a start, the error names all of them, so that an operator fixes them in one go. Buckets that were created
+//! stay, and the next start uses them. [`Buckets`] is a [`Store`]: what is opened from it reuses its buckets.
 //!
 //! Uses [`crate::store`]. Tests: in this file.
 
@@ -16,19 +15,20 @@ use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::Env;
 use crate::jetstream::Jetstream;
-use crate::slots::Settings;
-use crate::store::{BucketSpec, OpenError, Store};
+use crate::slots::BucketSettings;
+use crate::store::{BucketSpec, OpenError, SlotBucket, Store};
 
-/// All open buckets. Clones share them.
+/// The buckets of all slots. Clones share them.
 pub struct Buckets<S: Store> {
     below: S,
-    settings: Settings,
-    opened: Arc<[(&'static Slot, S::Bucket)]>,
+    settings: BucketSettings,
+    /// In the order of [`SLOTS`].
+    all: Arc<[SlotBucket<S::Bucket>]>,
 }
 
 impl<S: Store> Clone for Buckets<S> {
     fn clone(&self) -> Self {
-        Buckets { below: self.below.clone(), settings: self.settings.clone(), opened: self.opened.clone() }
+        Buckets { below: self.below.clone(), settings: self.settings.clone(), all: self.all.clone() }
     }
 }
 
@@ -37,40 +37,54 @@ impl<S: Store> Buckets<S> {
     ///
     /// # Errors
     /// The buckets that cannot be used, with the reasons; see [`BootError::is_retriable`].
-    pub async fn open(env: &Env, store: &S, settings: &Settings) -> Result<Buckets<S>, BootError> {
+    pub async fn open(env: &Env, store: &S, settings: &BucketSettings) -> Result<Buckets<S>, BootError> {
         Buckets::open_slots(env, store, settings, &SLOTS).await
     }
 
-    /// Opens only the buckets of these slots.
+    /// Opens the buckets of these slots now, and each other one at its first use.
     pub(crate) async fn open_slots(
         env: &Env,
         store: &S,
-        settings: &Settings,
+        settings: &BucketSettings,
         slots: &[&'static Slot],
     ) -> Result<Buckets<S>, BootError> {
         settings.check().map_err(|error| BootError { failed: vec![error.into()] })?;
         let began = env.now();
-        let answers = join_all(Vec::from_iter(slots.iter().map(|slot| settings.open(store, slot)))).await;
-        let mut opened = Vec::with_capacity(SLOTS.len());
-        let mut failed = Vec::new();
-        for (slot, answer) in slots.iter().copied().zip(answers) {
-            match answer {
-                Ok(bucket) => opened.push((slot, bucket)),
-                Err(error) => failed.push(error),
-            }
-        }
+        let all = SLOTS.iter().map(|slot| SlotBucket::unopened(env, store, slot, settings.spec(slot))).collect();
+        let buckets = Buckets { below: store.clone(), settings: settings.clone(), all };
+        let openings = Vec::from_iter(slots.iter().map(|slot| buckets.of(slot).open()));
+        let mut failed = Vec::from_iter(join_all(openings).await.into_iter().filter_map(Result::err));
         if !failed.is_empty() {
             // Errors that a retry cannot fix come first.
             failed.sort_by_key(OpenError::is_retriable);
             return Err(BootError { failed });
         }
-        tracing::info!(buckets = opened.len(), took = ?env.now().since(began), "coordination_buckets_opened");
-        Ok(Buckets { below: store.clone(), settings: settings.clone(), opened: opened.into() })
+        tracing::info!(buckets = slots.len(), took = ?env.now().since(began), "coordination_buckets_opened");
+        Ok(buckets)
     }
 
-    /// Every slot with its bucket, in the order of the table.
-    pub fn opened(&self) -> &[(&'static Slot, S::Bucket)] {
-        &self.opened
+    /// The buckets of all slots, open or not, in the order of the table.
+    pub fn all(&self) -> &[SlotBucket<S::Bucket>] {
+        &self.all
+    }
+
+    /// The bucket of a slot, open or not.
+    pub fn of(&self, slot: &Slot) -> &SlotBucket<S::Bucket> {
+        self.all.iter().find(|bucket| bucket.slot().name == slot.name).expect("the table has every slot")
+    }
+
+    /// The buckets that are open now, in the order of the table.
+    pub fn opened(&self) -> Vec<(&'static Slot, S::Bucket)> {
+        self.all.iter().filter_map(|bucket| Some((bucket.slot(), bucket.opened()?.clone()))).collect()
+    }
+
+    /// The settings of the buckets.
+    pub fn settings(&self) -> &BucketSettings {
+        &self.settings
+    }
+
+    fn with_spec(&self, spec: &BucketSpec) -> Option<&SlotBucket<S::Bucket>> {
+        self.all.iter().find(|bucket| self.settings.spec(bucket.slot()) == *spec)
     }
 }
 
@@ -93,11 +107,18 @@ impl<S: Store> Store for Buckets<S> {
         self.below.open(spec).await
     }
 
-    /// Returns the bucket from boot if its specification is the same. Otherwise asks the store below.
+    /// Returns the shared bucket if its specification is the same. Otherwise asks the store below.
     async fn open_or_create(&self, slot: &Slot, spec: &BucketSpec) -> Result<S::Bucket, OpenError> {
-        match self.opened.iter().find(|(opened, _)| self.settings.spec(opened) == *spec) {
-            Some((_, bucket)) => Ok(bucket.clone()),
+        match self.with_spec(spec) {
+            Some(shared) => shared.open().await.cloned(),
             None => self.below.open_or_create(slot, spec).await,
+        }
+    }
+
+    async fn open_slot(&self, slot: &'static Slot, spec: &BucketSpec) -> Result<SlotBucket<S::Bucket>, OpenError> {
+        match self.with_spec(spec) {
+            Some(shared) => shared.open().await.map(|_| shared.clone()),
+            None => self.below.open_slot(slot, spec).await,
         }
     }
 }
@@ -144,22 +165,22 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
-    use coordproto::answer::{Cause, Unknown};
-    use coordproto::slot::{BUDGETS, DUTIES, EPOCHS, LEASES, LEDGER, Retention};
+    use coordproto::answer::{Cause, Landing, Unknown};
+    use coordproto::slot::{BUDGETS, DUTIES, EPOCHS, LEASES, LEDGER, RetentionSettings};
     use jiff::Timestamp;
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::lease::{Config, Leases};
-    use crate::logged::Log;
+    use crate::lease::{LeaseConfig, Leases};
+    use crate::logged::CapturedLog;
     use crate::slots::ledger::Ledger;
     use crate::store::Bucket;
-    use crate::store::memory::{Memory, MemoryBucket};
+    use crate::store::memory::{MemoryBucket, MemoryStore};
 
     /// A slow store that counts how often each bucket is opened, and fails for the buckets in `dark`.
     #[derive(Clone)]
     struct Slow {
-        below: Memory,
+        below: MemoryStore,
         env: Env,
         dark: Arc<Mutex<Vec<&'static str>>>,
         asked: Arc<Mutex<BTreeMap<String, u32>>>,
@@ -168,7 +189,7 @@ mod tests {
 
     impl Slow {
         fn new(env: &Env) -> Slow {
-            let below = Memory::new(env.clone());
+            let below = MemoryStore::new(env.clone());
             Slow { below, env: env.clone(), dark: Arc::default(), asked: Arc::default(), under_way: Arc::default() }
         }
 
@@ -193,12 +214,12 @@ mod tests {
         }
     }
 
-    fn settings() -> Settings {
-        Settings { prefix: "b".to_owned(), replicas: 1, retention: Retention::default() }
+    fn settings() -> BucketSettings {
+        BucketSettings { prefix: "b".to_owned(), replicas: 1, retention: RetentionSettings::default() }
     }
 
-    fn lease_config() -> Config {
-        Config { prefix: "b".to_owned(), ..Config::default() }
+    fn lease_config() -> LeaseConfig {
+        LeaseConfig { prefix: "b".to_owned(), ..LeaseConfig::default() }
     }
 
     #[tokio::test(start_paused = true)]
@@ -211,7 +232,7 @@ mod tests {
         assert!(shared.opened().iter().map(|(slot, _)| *slot).eq(SLOTS));
         for (slot, bucket) in shared.opened() {
             assert_eq!(bucket.name(), format!("b_{}", slot.name));
-            assert_eq!(bucket.age(), slot.age.of(&Retention::default()), "{}", slot.name);
+            assert_eq!(bucket.age(), slot.age.of(&RetentionSettings::default()), "{}", slot.name);
         }
         assert_eq!(store.opens() as usize, SLOTS.len());
 
@@ -223,12 +244,12 @@ mod tests {
         assert!(told.is_ok());
         assert_eq!(shared.opened()[5].0, &LEDGER);
         assert_eq!(
-            shared.opened()[5].1.index(&coordproto::key::Filter::every(), env.now()).await.unwrap().names().count(),
+            shared.opened()[5].1.index(&coordproto::key::KeyFilter::every(), env.now()).await.unwrap().names().count(),
             1
         );
 
         // A different specification opens a bucket of its own.
-        let copies = Settings { replicas: 3, ..settings() };
+        let copies = BucketSettings { replicas: 3, ..settings() };
         assert!(matches!(
             Ledger::open(&shared, &copies).await.map(drop),
             Err(OpenError::Replicas { have: 1, want: 3, .. })
@@ -252,12 +273,12 @@ mod tests {
         for slot in SLOTS {
             let made =
                 store.below.open(&BucketSpec { age: Some(Duration::from_secs(1)), ..settings().spec(slot) }).await;
-            let stands = made.unwrap().age() == slot.age.of(&Retention::default());
+            let stands = made.unwrap().age() == slot.age.of(&RetentionSettings::default());
             assert_eq!(stands, ![LEASES.name, BUDGETS.name].contains(&slot.name), "{}", slot.name);
         }
 
         // Waiting does not add replicas, so this error comes before the retriable ones.
-        let (copies, store) = (Settings { replicas: 3, ..settings() }, Slow::new(&env));
+        let (copies, store) = (BucketSettings { replicas: 3, ..settings() }, Slow::new(&env));
         store.below.open(&settings().spec(&DUTIES)).await.unwrap();
         *store.dark.lock() = vec!["_budgets", "_leases"];
         let error = Buckets::open(&env, &store, &copies).await.map(drop).unwrap_err();
@@ -273,23 +294,64 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn first_calls_share_one_opening_and_a_failed_one_is_repeated() {
+        let env = Env::seeded(1);
+        let store = Slow::new(&env);
+        let buckets = Buckets::open_slots(&env, &store, &settings(), &[]).await.unwrap();
+        let ledger = Ledger::<Slow>::on(buckets.of(&LEDGER).clone());
+        let record = async |trigger: u32| ledger.record("ada", &trigger.to_string(), "", Timestamp::UNIX_EPOCH).await;
+        assert_eq!(store.opens(), 0);
+
+        *store.dark.lock() = vec!["_ledger"];
+        for answer in join_all((0..100).map(record)).await {
+            let unknown = answer.unwrap_err().unknown().cloned().unwrap();
+            assert_eq!((unknown.cause, unknown.landing), (Cause::Timeout, Landing::Settled));
+        }
+        // The calls that came during the first opening wait for a second one.
+        assert_eq!(store.opens(), 2);
+        assert_eq!(buckets.of(&LEDGER).counts().answers.snapshot("ledger").unknown(), 100);
+
+        store.dark.lock().clear();
+        assert_eq!(join_all((0..100).map(record)).await, vec![Ok(true); 100]);
+        assert_eq!(store.opens(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn first_use_of_an_unsafe_bucket_is_a_final_unknown_that_names_the_cause() {
+        let env = Env::seeded(1);
+        let store = MemoryStore::new(env.clone());
+        store.open(&settings().spec(&LEDGER)).await.unwrap();
+        let three_replicas = BucketSettings { replicas: 3, ..settings() };
+        let buckets = Buckets::open_slots(&env, &store, &three_replicas, &[]).await.unwrap();
+        let ledger = Ledger::<MemoryStore>::on(buckets.of(&LEDGER).clone());
+        let error = ledger.worked("ada", &["t"]).await.unwrap_err();
+        assert!(error.unknown().unwrap().cause.is_final(), "{error}");
+        assert!(error.to_string().contains("b_ledger has 1 replica(s)"), "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn what_no_broker_keeps_is_refused_before_anything_is_asked() {
         let env = Env::seeded(1);
         let store = Slow::new(&env);
-        let (retention, short) = (Retention::default(), Duration::from_millis(20));
+        let (retention, short) = (RetentionSettings::default(), Duration::from_millis(20));
         for (bad, told) in [
             (
-                Retention { rate_window: short, ..retention },
+                RetentionSettings { rate_window: short, ..retention },
                 "\"60ms for slot rate, 3 rate windows\": the broker keeps records for at least 100ms",
             ),
-            (Retention { reconcile_interval: short, ..retention }, "\"80ms for slot status, 4 reconcile intervals\""),
-            (Retention { lease_ttl: short, ..retention }, "\"20ms for slot leases, the lease TTL\""),
+            (
+                RetentionSettings { reconcile_interval: short, ..retention },
+                "\"80ms for slot status, 4 reconcile intervals\"",
+            ),
+            (RetentionSettings { lease_ttl: short, ..retention }, "\"20ms for slot leases, the lease TTL\""),
         ] {
-            let error =
-                Buckets::open(&env, &store, &Settings { retention: bad, ..settings() }).await.map(drop).unwrap_err();
+            let error = Buckets::open(&env, &store, &BucketSettings { retention: bad, ..settings() })
+                .await
+                .map(drop)
+                .unwrap_err();
             assert!(!error.is_retriable() && error.to_string().contains(told), "{error}");
         }
-        let copies = Settings { replicas: 2, ..settings() };
+        let copies = BucketSettings { replicas: 2, ..settings() };
         let error = Buckets::open(&env, &store, &copies).await.map(drop).unwrap_err().to_string();
         assert!(error.contains("replicas") && error.contains("1, 3 or 5"), "{error}");
         assert_eq!(store.opens(), 0);
@@ -297,14 +359,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn every_difference_is_told_once_and_for_every_slot() {
-        let (log, _logged) = Log::begin();
+        let (log, _logged) = CapturedLog::begin();
         let env = Env::seeded(1);
         let found = Duration::from_secs(4 * 60 * 60);
         for slot in SLOTS {
-            let store = Memory::new(env.clone());
+            let store = MemoryStore::new(env.clone());
             store.open(&BucketSpec { age: Some(found), raise_age: false, ..settings().spec(slot) }).await.unwrap();
             let shared = Buckets::open(&env, &store, &settings()).await.unwrap();
-            let (event, level) = match slot.age.of(&Retention::default()) {
+            let (event, level) = match slot.age.of(&RetentionSettings::default()) {
                 None => ("coord_kv_bucket_has_an_age", "ERROR"),
                 Some(_) if slot.name == LEASES.name => ("coord_kv_lease_ttl_differs", "WARN"),
                 Some(_) => ("coord_kv_retention_differs", "WARN"),
@@ -315,20 +377,20 @@ mod tests {
             for part in [event, level, &bucket, "14400s"] {
                 assert!(line.contains(part), "{part}: {line}");
             }
-            let (_, bucket) = shared.opened().iter().find(|(opened, _)| *opened == slot).unwrap();
+            let (_, bucket) = shared.opened().into_iter().find(|(opened, _)| *opened == slot).unwrap();
             assert_eq!(bucket.age(), Some(found), "{}: what is found is in force", slot.name);
             let leases = Leases::open(env.clone(), &shared, &lease_config()).await.unwrap();
             assert_eq!(leases.lease_ttl() == found, slot.name == LEASES.name);
             assert_eq!(log.take("coord_kv_"), [] as [String; 0], "{}: it is told once", slot.name);
         }
         // The age was raised to the configured one, so nothing is logged.
-        let store = Memory::new(env.clone());
+        let store = MemoryStore::new(env.clone());
         let hour = Some(Duration::from_secs(60 * 60));
         store.open(&BucketSpec { age: hour, raise_age: false, ..settings().spec(&DUTIES) }).await.unwrap();
         Buckets::open(&env, &store, &settings()).await.unwrap();
         assert_eq!(log.take("coord_kv_"), [] as [String; 0]);
         // Leases in a bucket without an age would never expire.
-        let store = Memory::new(env.clone());
+        let store = MemoryStore::new(env.clone());
         store.open(&BucketSpec { age: None, ..settings().spec(&LEASES) }).await.unwrap();
         let error = Buckets::open(&env, &store, &settings()).await.map(drop).unwrap_err();
         assert_eq!(error.failed, [OpenError::Endless { bucket: "b_leases".to_owned() }]);

@@ -6,7 +6,7 @@
 //! - If the seat's write fails, the company's record stays. [`ChargeError::SeatUncounted`] has the missing tokens.
 //! - A charge is never counted twice. After a lost reply, the next read tells whether the write was stored; see
 //!   [`coordproto::attempt`].
-//! - A charge waits 12 s for its result, or as long as [`election::wait_until`](crate::election::wait_until) says.
+//! - A charge waits 12 s for its result, or as long as [`failover::wait_until`](crate::failover::wait_until) says.
 //! - Charges that wait for the same record share one write.
 //! - When the result is unknown, the round stops as in an outage: [`FailsClosed::fails_closed`].
 //!
@@ -22,39 +22,41 @@ mod restamp;
 mod room;
 
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use coordproto::answer::{BadArgument, Error, Unknown};
-use coordproto::batch::Item;
-use coordproto::record::budget::Scope;
-use coordproto::record::charge::{Receipt, Spent};
+use coordproto::batch::PendingCharge;
+use coordproto::record::budget::BudgetScope;
+use coordproto::record::charge::{ChargeReceipt, Spent};
 use coordproto::reserve;
 use coordproto::slot::BUDGETS;
-use coordproto::tally::{Ceilings, Charged, Refusal, Usage, Verdict};
+use coordproto::tally::{CeilingRefusal, Ceilings, ChargeResult, ChargeVerdict, Usage};
 use coordproto::window::Windows;
 use futures_util::future::try_join;
 use jiff::Timestamp;
 
 pub use self::outliving::SETTLE_WITHIN;
 pub(crate) use self::outliving::outliving;
-use self::place::Place;
 pub(crate) use self::place::ProgramBudget;
+use self::place::ScopeKey;
 pub use self::reservations::{NoRoom, Reservation, Shortage, Terms};
-use crate::metrics::answers::{Answer, Failure};
-use crate::slots::Settings;
-use crate::slots::budgets::counter::{Counter, Job};
-use crate::store::{OpenError, Store, operation};
+use crate::metrics::answers::{OperationEnd, OperationError};
+use crate::slots::BucketSettings;
+use crate::slots::budgets::counter::{ChargeQueue, RecordChange};
+use crate::store::{OpenError, SlotBucket, Store, operation};
 
 /// The budgets of a company. Clones share one queue of charges.
 pub struct Budgets<S: Store> {
-    counter: Arc<Counter<S::Bucket>>,
+    slot: SlotBucket<S::Bucket>,
+    /// Set once the bucket is open.
+    counter: Arc<OnceLock<Arc<ChargeQueue<S::Bucket>>>>,
     /// `None` for the company's.
     program: Option<Arc<ProgramBudget>>,
 }
 
 impl<S: Store> Clone for Budgets<S> {
     fn clone(&self) -> Self {
-        Budgets { counter: self.counter.clone(), program: self.program.clone() }
+        Budgets { slot: self.slot.clone(), counter: self.counter.clone(), program: self.program.clone() }
     }
 }
 
@@ -69,7 +71,7 @@ pub struct Caps {
 
 /// The counters of the company and of a seat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Counters {
+pub struct ScopeUsage {
     /// The company's.
     pub org: Usage,
     /// The seat's.
@@ -79,16 +81,16 @@ pub struct Counters {
 /// The result of a charge. Both scopes count its tokens, also when it was refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "the charge may have been refused"]
-pub struct Charge {
+pub struct ChargeOutcome {
     /// Whether both scopes had room.
-    pub gate: Gate,
+    pub gate: ChargeDecision,
     /// The counters after the charge.
-    pub counters: Counters,
+    pub counters: ScopeUsage,
 }
 
 /// The decision of both scopes together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Gate {
+pub enum ChargeDecision {
     /// Every capped window of both scopes had room.
     Admitted,
     /// At least one window had no room.
@@ -99,16 +101,16 @@ pub enum Gate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
     /// The scope whose window had no room.
-    pub scope: Scope,
+    pub scope: BudgetScope,
     /// The window, its spend and its ceiling. If several windows are full, this is the one that ends last. On a tie the
     /// longer window wins, and then the company's.
-    pub refusal: Refusal,
+    pub refusal: CeilingRefusal,
 }
 
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Refusal { window, used, limit } = &self.refusal;
-        if let Scope::Seat(handle) = &self.scope {
+        let CeilingRefusal { window, used, limit } = &self.refusal;
+        if let BudgetScope::Seat(handle) = &self.scope {
             write!(f, "{handle}: ")?;
         }
         write!(f, "{used} of {limit} tokens a {} are spent until {:.0}", window.label.period(), window.end)
@@ -141,8 +143,8 @@ pub enum ChargeError {
     },
 }
 
-impl Failure for ChargeError {
-    fn answer(&self) -> Option<Answer> {
+impl OperationError for ChargeError {
+    fn answer(&self) -> Option<OperationEnd> {
         match self {
             ChargeError::BadArgument(_) => None,
             ChargeError::Unknown(unknown) | ChargeError::SeatUncounted { unknown, .. } => unknown.answer(),
@@ -164,7 +166,7 @@ impl From<Error> for ChargeError {
 #[must_use = "the round may have to stop"]
 pub enum Round {
     /// The round continues. These are the counters.
-    GoesOn(Box<Counters>),
+    GoesOn(Box<ScopeUsage>),
     /// The round stops, and the agent gets the message that the budget is spent.
     OutOfBudget(Refused),
     /// The round stops as in an outage. The agent gets no message about a budget.
@@ -181,11 +183,11 @@ pub trait FailsClosed {
     fn fails_closed(self) -> Result<Round, BadArgument>;
 }
 
-impl FailsClosed for Result<Charge, ChargeError> {
+impl FailsClosed for Result<ChargeOutcome, ChargeError> {
     fn fails_closed(self) -> Result<Round, BadArgument> {
         match self {
-            Ok(Charge { gate: Gate::Admitted, counters }) => Ok(Round::GoesOn(Box::new(counters))),
-            Ok(Charge { gate: Gate::Refused(refused), .. }) => Ok(Round::OutOfBudget(refused)),
+            Ok(ChargeOutcome { gate: ChargeDecision::Admitted, counters }) => Ok(Round::GoesOn(Box::new(counters))),
+            Ok(ChargeOutcome { gate: ChargeDecision::Refused(refused), .. }) => Ok(Round::OutOfBudget(refused)),
             Err(ChargeError::BadArgument(error)) => Err(error),
             Err(error) => {
                 tracing::warn!(%error, "budget_charge_unanswered");
@@ -199,22 +201,33 @@ impl<S: Store> Budgets<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Budgets<S>, OpenError> {
-        Ok(Budgets::over(settings.open(store, &BUDGETS).await?, None))
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Budgets<S>, OpenError> {
+        Ok(Budgets::on(settings.open_slot(store, &BUDGETS).await?))
     }
 
-    pub(crate) fn over(bucket: S::Bucket, program: Option<ProgramBudget>) -> Budgets<S> {
-        let program = program.map(Arc::new);
-        Budgets { counter: Arc::new(Counter::new(bucket, Place::org(program.as_ref()).key)), program }
+    /// The company's budgets.
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Budgets<S> {
+        Budgets { slot, counter: Arc::default(), program: None }
     }
 
-    fn org(&self) -> Place {
-        Place::org(self.program.as_ref())
+    /// A program's own budget, in the same bucket.
+    pub(crate) fn of_program(slot: SlotBucket<S::Bucket>, program: ProgramBudget) -> Budgets<S> {
+        Budgets { program: Some(Arc::new(program)), ..Budgets::on(slot) }
     }
 
-    fn seat(&self, handle: &str) -> Result<Place, BadArgument> {
-        Place::new(self.program.as_ref(), Scope::Seat(handle.into()))
+    async fn counter(&self) -> Result<&Arc<ChargeQueue<S::Bucket>>, Unknown> {
+        let bucket = self.slot.bucket().await?;
+        Ok(self.counter.get_or_init(|| Arc::new(ChargeQueue::new(bucket.clone(), self.org().key))))
+    }
+
+    fn org(&self) -> ScopeKey {
+        ScopeKey::org(self.program.as_ref())
+    }
+
+    fn seat(&self, handle: &str) -> Result<ScopeKey, BadArgument> {
+        ScopeKey::new(self.program.as_ref(), BudgetScope::Seat(handle.into()))
     }
 
     /// Refuses a handle that no record can have.
@@ -223,7 +236,7 @@ impl<S: Store> Budgets<S> {
     }
 
     /// The company, and the seat if there is one.
-    fn places(&self, seat: Option<&str>) -> Result<Vec<Place>, BadArgument> {
+    fn places(&self, seat: Option<&str>) -> Result<Vec<ScopeKey>, BadArgument> {
         let seat = seat.map(|seat| self.seat(seat)).transpose()?;
         Ok([self.org()].into_iter().chain(seat).collect())
     }
@@ -232,9 +245,11 @@ impl<S: Store> Budgets<S> {
     ///
     /// # Errors
     /// As [`Budgets::open`].
-    pub async fn open_uncombined(store: &S, settings: &Settings) -> Result<Budgets<S>, OpenError> {
-        let bucket = settings.open(store, &BUDGETS).await?;
-        Ok(Budgets { counter: Arc::new(Counter::uncombined(bucket, 1)), program: None })
+    #[doc(hidden)]
+    pub async fn open_uncombined(store: &S, settings: &BucketSettings) -> Result<Budgets<S>, OpenError> {
+        let slot = settings.open_slot(store, &BUDGETS).await?;
+        let counter = Arc::new(ChargeQueue::uncombined(slot.open().await?.clone(), 1));
+        Ok(Budgets { counter: Arc::new(OnceLock::from(counter)), ..Budgets::on(slot) })
     }
 
     /// Charges a seat and the company in the given windows. `now` is the caller's clock. A charge of 0 tokens writes
@@ -252,9 +267,9 @@ impl<S: Store> Budgets<S> {
         windows: &Windows,
         caps: &Caps,
         now: Timestamp,
-    ) -> Result<Charge, ChargeError> {
-        operation::write(&self.counter.bucket, self.judge_both(seat, tokens, windows, caps, now))
-            .no_if(|charge| charge.gate != Gate::Admitted)
+    ) -> Result<ChargeOutcome, ChargeError> {
+        operation::write(&self.slot, self.judge_both(seat, tokens, windows, caps, now))
+            .no_if(|charge| charge.gate != ChargeDecision::Admitted)
             .await
     }
 
@@ -268,9 +283,9 @@ impl<S: Store> Budgets<S> {
         windows: &Windows,
         ceilings: Ceilings,
         now: Timestamp,
-    ) -> Result<(Gate, Usage), Unknown> {
-        operation::write(&self.counter.bucket, self.judge_org(tokens, windows, ceilings, now))
-            .no_if(|(gate, _)| *gate != Gate::Admitted)
+    ) -> Result<(ChargeDecision, Usage), Unknown> {
+        operation::write(&self.slot, self.judge_org(tokens, windows, ceilings, now))
+            .no_if(|(gate, _)| *gate != ChargeDecision::Admitted)
             .await
     }
 
@@ -285,21 +300,21 @@ impl<S: Store> Budgets<S> {
         windows: &Windows,
         caps: &Caps,
         now: Timestamp,
-    ) -> Result<Receipt, ChargeError> {
-        operation::write(&self.counter.bucket, async {
+    ) -> Result<ChargeReceipt, ChargeError> {
+        operation::write(&self.slot, async {
             let (gate, spent) = if let Some(seat) = seat {
-                let Charge { gate, counters } = self.judge_both(seat, tokens, windows, caps, now).await?;
+                let ChargeOutcome { gate, counters } = self.judge_both(seat, tokens, windows, caps, now).await?;
                 (gate, Spent::new((&counters.org, &caps.org), Some((&counters.seat, &caps.seat))))
             } else {
                 let (gate, usage) = self.judge_org(tokens, windows, caps.org, now).await?;
                 (gate, Spent::new((&usage, &caps.org), None))
             };
-            let Gate::Refused(refused) = gate else { return Ok(Receipt::new(spent, None)) };
+            let ChargeDecision::Refused(refused) = gate else { return Ok(ChargeReceipt::new(spent, None)) };
             let seat = match refused.scope {
-                Scope::Org => None,
-                Scope::Seat(handle) => Some(handle.into()),
+                BudgetScope::Org => None,
+                BudgetScope::Seat(handle) => Some(handle.into()),
             };
-            Ok(Receipt::new(spent, Some((seat, refused.refusal.window.label.period()))))
+            Ok(ChargeReceipt::new(spent, Some((seat, refused.refusal.window.label.period()))))
         })
         .no_if(|receipt| receipt.refused_by.is_some())
         .await
@@ -309,12 +324,12 @@ impl<S: Store> Budgets<S> {
     ///
     /// # Errors
     /// As [`Budgets::charge`].
-    pub async fn post_charge(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<Counters, ChargeError> {
-        operation::write(&self.counter.bucket, async {
+    pub async fn post_charge(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<ScopeUsage, ChargeError> {
+        operation::write(&self.slot, async {
             let seat = self.seat(seat)?;
-            let share = || Item { tokens, windows: windows.clone(), check: None };
+            let share = || PendingCharge { tokens, windows: windows.clone(), check: None };
             let (org, own) = self.both("post charge", &seat, share(), share()).await?;
-            Ok(Counters { org: org.usage, seat: own.usage })
+            Ok(ScopeUsage { org: org.usage, seat: own.usage })
         })
         .await
     }
@@ -324,8 +339,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// An invalid handle, before anything is sent; or unknown.
     pub async fn post_charge_seat(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<Usage, Error> {
-        operation::write(&self.counter.bucket, async { Ok(self.post_one(self.seat(seat)?, tokens, windows).await?) })
-            .await
+        operation::write(&self.slot, async { Ok(self.post_one(self.seat(seat)?, tokens, windows).await?) }).await
     }
 
     /// Records tokens that were spent already and belong to no seat, on the company only.
@@ -333,7 +347,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// Unknown.
     pub async fn post_charge_org(&self, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
-        operation::write(&self.counter.bucket, self.post_one(self.org(), tokens, windows)).await
+        operation::write(&self.slot, self.post_one(self.org(), tokens, windows)).await
     }
 
     /// Records that a call was refused before it was made. Counts no tokens. The record is the company's if it has no room,
@@ -348,16 +362,17 @@ impl<S: Store> Budgets<S> {
         caps: &Caps,
         now: Timestamp,
     ) -> Result<Option<Refused>, Error> {
-        operation::write(&self.counter.bucket, async {
+        operation::write(&self.slot, async {
             let seat = self.seat(seat)?;
-            let stamp = async |place: &Place, ceilings: Ceilings| {
-                let refusal = Item { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
-                let counter = self.counter.clone();
+            let stamp = async |place: &ScopeKey, ceilings: Ceilings| {
+                let refusal = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
+                let counter = self.counter().await?.clone();
                 let at = place.key.clone();
-                let stamped = self
-                    .for_caller(|caller| async move { counter.count(&at, Job::Charge(refusal), Some(caller)).await });
+                let stamped = self.for_caller(|caller| async move {
+                    counter.count(&at, RecordChange::Charge(refusal), Some(caller)).await
+                });
                 let stamped = stamped.await.unwrap_or_else(|cause| Err(place.in_doubt("refuse", cause)));
-                let Verdict::Refused(refusal) = stamped.map_err(|unknown| place.told("refuse", unknown))?.verdict
+                let ChargeVerdict::Refused(refusal) = stamped.map_err(|unknown| place.told("refuse", unknown))?.verdict
                 else {
                     return Ok::<_, Unknown>(None);
                 };
@@ -376,8 +391,10 @@ impl<S: Store> Budgets<S> {
     }
 
     /// Whether this process now counts the company's charges for other nodes too.
+    #[doc(hidden)]
     pub fn counts_for_others(&self) -> bool {
-        self.counter.company.as_ref().is_some_and(|(_, company)| company.counts_for_others())
+        let company = self.counter.get().and_then(|counter| counter.company.as_ref());
+        company.is_some_and(|(_, company)| company.counts_for_others())
     }
 
     async fn judge_both(
@@ -387,16 +404,16 @@ impl<S: Store> Budgets<S> {
         windows: &Windows,
         caps: &Caps,
         now: Timestamp,
-    ) -> Result<Charge, ChargeError> {
+    ) -> Result<ChargeOutcome, ChargeError> {
         let seat = self.seat(seat)?;
-        let share = |ceilings| Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+        let share = |ceilings| PendingCharge { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
         let (org, own) = self.both("charge", &seat, share(caps.org), share(caps.seat)).await?;
-        let refused = [(Scope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
-            let Verdict::Refused(refusal) = charged.verdict else { return None };
+        let refused = [(BudgetScope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
+            let ChargeVerdict::Refused(refusal) = charged.verdict else { return None };
             Some(Refused { scope, refusal })
         });
-        let gate = refused.reduce(later).map_or(Gate::Admitted, Gate::Refused);
-        Ok(Charge { gate, counters: Counters { org: org.usage, seat: own.usage } })
+        let gate = refused.reduce(later).map_or(ChargeDecision::Admitted, ChargeDecision::Refused);
+        Ok(ChargeOutcome { gate, counters: ScopeUsage { org: org.usage, seat: own.usage } })
     }
 
     async fn judge_org(
@@ -405,43 +422,43 @@ impl<S: Store> Budgets<S> {
         windows: &Windows,
         ceilings: Ceilings,
         now: Timestamp,
-    ) -> Result<(Gate, Usage), Unknown> {
-        let share = Item { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
-        let Charged { verdict, usage } = self.one("charge", self.org(), share).await?;
-        let Verdict::Refused(refusal) = verdict else { return Ok((Gate::Admitted, usage)) };
-        Ok((Gate::Refused(Refused { scope: Scope::Org, refusal }), usage))
+    ) -> Result<(ChargeDecision, Usage), Unknown> {
+        let share = PendingCharge { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+        let ChargeResult { verdict, usage } = self.one("charge", self.org(), share).await?;
+        let ChargeVerdict::Refused(refusal) = verdict else { return Ok((ChargeDecision::Admitted, usage)) };
+        Ok((ChargeDecision::Refused(Refused { scope: BudgetScope::Org, refusal }), usage))
     }
 
     /// Counts a charge on the company and then on the seat.
     async fn both(
         &self,
         op: &'static str,
-        seat: &Place,
-        org_share: Item,
-        seat_share: Item,
-    ) -> Result<(Charged, Charged), ChargeError> {
+        seat: &ScopeKey,
+        org_share: PendingCharge,
+        seat_share: PendingCharge,
+    ) -> Result<(ChargeResult, ChargeResult), ChargeError> {
         let org = self.org();
         if seat_share.tokens == 0 {
             let nothing = try_join(self.nothing(op, &org, &org_share), self.nothing(op, seat, &seat_share));
             return Ok(nothing.await?);
         }
-        let counter = self.counter.clone();
+        let counter = self.counter().await?.clone();
         let seat = seat.clone();
         let counted = self.for_caller(|caller| async move {
-            let company = counter.count(&org.key, Job::Charge(org_share), Some(caller)).await;
+            let company = counter.count(&org.key, RecordChange::Charge(org_share), Some(caller)).await;
             let company = match company {
                 Err(unknown) if unknown.op != company::JUDGE_COUNTED => return Err(org.told(op, unknown).into()),
                 counted => counted.map_err(|unknown| org.told(op, unknown)),
             };
             let tokens = seat_share.tokens;
-            match counter.count(&seat.key, Job::Charge(seat_share), None).await {
+            match counter.count(&seat.key, RecordChange::Charge(seat_share), None).await {
                 Ok(own) => Ok((company?, own)),
                 Err(unknown) => {
                     let unknown = seat.told(op, unknown);
                     // Log it here: the caller may have dropped the future.
                     tracing::error!(scope = %seat, tokens, %unknown, "coord_kv_budget_spend_uncounted");
                     let company = company?;
-                    let Scope::Seat(seat) = seat.scope else { unreachable!("it is a seat's") };
+                    let BudgetScope::Seat(seat) = seat.scope else { unreachable!("it is a seat's") };
                     Err(ChargeError::SeatUncounted { seat, tokens, org: Box::new(company.usage), unknown })
                 }
             }
@@ -449,40 +466,45 @@ impl<S: Store> Budgets<S> {
         counted.await.unwrap_or_else(|cause| Err(self.org().in_doubt(op, cause).into()))
     }
 
-    async fn post_one(&self, place: Place, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
-        let share = Item { tokens, windows: windows.clone(), check: None };
+    async fn post_one(&self, place: ScopeKey, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
+        let share = PendingCharge { tokens, windows: windows.clone(), check: None };
         Ok(self.one("post charge", place, share).await?.usage)
     }
 
     /// Counts a charge on one scope.
-    async fn one(&self, op: &'static str, place: Place, share: Item) -> Result<Charged, Unknown> {
+    async fn one(&self, op: &'static str, place: ScopeKey, share: PendingCharge) -> Result<ChargeResult, Unknown> {
         if share.tokens == 0 {
             return self.nothing(op, &place, &share).await;
         }
-        let counter = self.counter.clone();
+        let counter = self.counter().await?.clone();
         let at = place.key.clone();
-        let counted =
-            self.for_caller(|caller| async move { counter.count(&at, Job::Charge(share), Some(caller)).await });
+        let counted = self
+            .for_caller(|caller| async move { counter.count(&at, RecordChange::Charge(share), Some(caller)).await });
         let counted = counted.await.unwrap_or_else(|cause| Err(place.in_doubt(op, cause)));
         counted.map_err(|unknown| place.told(op, unknown))
     }
 
     /// The result of a charge of 0 tokens. For a turn it is no charge. A program asks with it whether to go on.
-    async fn nothing(&self, op: &'static str, place: &Place, share: &Item) -> Result<Charged, Unknown> {
+    async fn nothing(
+        &self,
+        op: &'static str,
+        place: &ScopeKey,
+        share: &PendingCharge,
+    ) -> Result<ChargeResult, Unknown> {
         let Some((ceilings, now)) = share.check else {
             let usage = self.read(op, place, &share.windows, self.time_in(&share.windows)).await?;
-            return Ok(Charged { verdict: Verdict::Unjudged, usage });
+            return Ok(ChargeResult { verdict: ChargeVerdict::Unjudged, usage });
         };
         let usage = self.read(op, place, &share.windows, now).await?;
         let refusal = reserve::spent_window(&usage, &ceilings).filter(|_| self.program.is_some());
-        Ok(Charged { verdict: refusal.map_or(Verdict::Admitted, Verdict::Refused), usage })
+        Ok(ChargeResult { verdict: refusal.map_or(ChargeVerdict::Admitted, ChargeVerdict::Refused), usage })
     }
 }
 
 /// The refusal whose window ends later. On a tie the longer window wins, and then the company's.
 fn later(one: Refused, other: Refused) -> Refused {
     let end = |refused: &Refused| {
-        (refused.refusal.window.end, refused.refusal.window.label.period(), refused.scope == Scope::Org)
+        (refused.refusal.window.end, refused.refusal.window.label.period(), refused.scope == BudgetScope::Org)
     };
     if end(&other) > end(&one) { other } else { one }
 }

@@ -11,18 +11,17 @@ use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
-use coordproto::listing::Version;
-use coordproto::record::chain::Chain;
+use coordproto::listing::KeyVersion;
 use coordproto::record::channel::Channel;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::slot::CHANNELS;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::{SignedDuration, Timestamp};
 
-use super::table::{Entry, Row, Table};
+use super::table::{Row, Table, TableEntry};
 use crate::safe_default::SafeDefault;
 use crate::store::listing::{large, unfinished};
-use crate::store::modify::{Begin, Step};
+use crate::store::modify::{FirstRequest, ModifyStep};
 use crate::store::replace::purge_revision;
 use crate::store::{Bucket, Listing, ReadConsistency, Store, operation};
 
@@ -48,7 +47,7 @@ pub struct AgedChannel {
 /// The result of a close.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use = "there may be no such channel"]
-pub enum Close {
+pub enum CloseAnswer {
     /// This call closed it.
     Closed(Channel),
     /// It was closed before, at the time in the record. Nothing was written.
@@ -60,7 +59,7 @@ pub enum Close {
 /// What happens to a message for a channel.
 #[derive(Clone, Debug, PartialEq)]
 #[must_use = "the message may not be allowed"]
-pub enum Passage {
+pub enum MessageAnswer {
     /// Deliver it. The record counts it.
     Open(Channel),
     /// Reject it: the channel is closed, or does not exist. The sender may get this reason.
@@ -70,26 +69,22 @@ pub enum Passage {
 }
 
 /// Only a readable record allows a message.
-impl SafeDefault for Passage {
-    fn safe_default(unknown: Unknown) -> Passage {
+impl SafeDefault for MessageAnswer {
+    fn safe_default(unknown: Unknown) -> MessageAnswer {
         tracing::warn!(%unknown, "channel_message_withheld");
-        Passage::Outage(unknown)
+        MessageAnswer::Outage(unknown)
     }
 }
 
 impl<S: Store> Channels<S> {
-    /// The chains, which count the asks that follow from one turn. They share the bucket.
-    pub fn chains(&self) -> Table<S, Chain> {
-        Table::on(self.bucket.clone())
-    }
-
-    /// How many records the bucket has, in one request: channels, chains and removal markers.
+    /// How many records the bucket has, in one request: channels, other tables that share it, and removal markers.
     ///
     /// # Errors
     /// Unknown.
     pub async fn records(&self) -> Result<u64, Unknown> {
-        operation::read(&self.bucket, async {
-            let standing = self.bucket.standing(self.bucket.deadline()).await;
+        operation::read(&self.slot, async {
+            let bucket = self.slot.bucket().await?;
+            let standing = bucket.stream_state(bucket.deadline()).await;
             Ok(standing.map_err(|unknown| unknown.during("count", CHANNELS.name))?.records)
         })
         .await
@@ -99,18 +94,18 @@ impl<S: Store> Channels<S> {
     ///
     /// # Errors
     /// An empty or too long id, before anything is sent. Unknown, also for a record that cannot be read.
-    pub async fn close(&self, id: &str, at: Timestamp) -> Result<Close, Error> {
-        operation::write(&self.bucket, async {
-            self.modify("close", id, Begin::Reading, |channel| {
-                let Some(channel) = channel else { return Step::Keep(Close::Absent) };
+    pub async fn close(&self, id: &str, at: Timestamp) -> Result<CloseAnswer, Error> {
+        operation::write(&self.slot, async {
+            self.modify("close", id, FirstRequest::Reading, |channel| {
+                let Some(channel) = channel else { return ModifyStep::Keep(CloseAnswer::Absent) };
                 match channel.closed(at) {
-                    Some(closed) => Step::Put(closed.clone(), Close::Closed(closed)),
-                    None => Step::Keep(Close::AlreadyClosed(channel)),
+                    Some(closed) => ModifyStep::Put(closed.clone(), CloseAnswer::Closed(closed)),
+                    None => ModifyStep::Keep(CloseAnswer::AlreadyClosed(channel)),
                 }
             })
             .await
         })
-        .no_if(|close| !matches!(close, Close::Closed(_)))
+        .no_if(|close| !matches!(close, CloseAnswer::Closed(_)))
         .await
     }
 
@@ -118,17 +113,17 @@ impl<S: Store> Channels<S> {
     ///
     /// # Errors
     /// As [`Channels::close`]. A retry after an unknown may count twice.
-    pub async fn count_message(&self, id: &str) -> Result<Passage, Error> {
-        operation::write(&self.bucket, async {
-            self.modify("count_message", id, Begin::Reading, |channel| {
+    pub async fn count_message(&self, id: &str) -> Result<MessageAnswer, Error> {
+        operation::write(&self.slot, async {
+            self.modify("count_message", id, FirstRequest::Reading, |channel| {
                 match channel.as_ref().and_then(Channel::counted) {
-                    Some(counted) => Step::Put(counted.clone(), Passage::Open(counted)),
-                    None => Step::Keep(Passage::Closed(channel)),
+                    Some(counted) => ModifyStep::Put(counted.clone(), MessageAnswer::Open(counted)),
+                    None => ModifyStep::Keep(MessageAnswer::Closed(channel)),
                 }
             })
             .await
         })
-        .no_if(|passage| matches!(passage, Passage::Closed(_)))
+        .no_if(|passage| matches!(passage, MessageAnswer::Closed(_)))
         .await
     }
 
@@ -138,7 +133,7 @@ impl<S: Store> Channels<S> {
     /// Unknown, also when one record cannot be read; the error names it.
     /// Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn aged(&self) -> Result<Vec<AgedChannel>, Unknown> {
-        operation::list(&self.bucket, async {
+        operation::list(&self.slot, async {
             let (entries, clock) = self.entries("list").await?;
             aged_by_id(entries, clock)
         })
@@ -151,51 +146,39 @@ impl<S: Store> Channels<S> {
     /// As [`Channels::aged`].
     pub async fn idle(&self, idle_for: Duration) -> Result<Vec<AgedChannel>, Unknown> {
         let listed = Box::pin(async {
+            let bucket = self.slot.bucket().await?;
             let (entries, clock) = match self.open_entries().await {
                 Ok(Some(open)) => open,
-                Err(unknown) if large::is_large(&self.bucket) => return Err(unknown),
-                Ok(None) | Err(_) => entries_once(self).await?,
+                Err(unknown) if large::is_large(bucket) => return Err(unknown),
+                Ok(None) | Err(_) => self.entries_once().await?,
             };
             let mut channels = aged_by_id(entries, clock)?;
             channels.retain(|channel| channel.row.record.is_open() && channel.unchanged_for >= idle_for);
             Ok(channels)
         });
-        operation::list(&self.bucket, listed).await
+        operation::list(&self.slot, listed).await
     }
 
     /// The open channels of a bucket that is read by sequence, and the broker's clock.
-    async fn open_entries(&self) -> Result<Option<(Vec<Entry<Channel>>, Timestamp)>, Unknown> {
-        let bucket = &self.bucket;
+    async fn open_entries(&self) -> Result<Option<(Vec<TableEntry<Channel>>, Timestamp)>, Unknown> {
+        let bucket = self.slot.bucket().await?;
         let filter = Channel::filter();
         if !large::has_pages(bucket) {
             return Ok(None);
         }
-        let is_finished = |key: &Key, version: &Version| {
-            self.entry(key.clone(), version.clone())
+        let is_finished = |key: &Key, version: &KeyVersion| {
+            Self::entry(bucket, key.clone(), version.clone())
                 .is_none_or(|entry| entry.row.is_ok_and(|row| !row.record.is_open()))
         };
         let by = bucket.env().now() + FIRST_READING_WITHIN;
         let listed = unfinished::list(bucket, &filter, &ReadConsistency::Leader, is_finished, by).await?;
         let Some(Listing { entries, clock, .. }) = listed else { return Ok(None) };
         // That listing shows no purge.
-        let reads = stream::iter(entries).map(async |(key, _): (Key, Version)| {
-            Ok::<_, Unknown>(bucket.get(&key).await?.and_then(|version| self.entry(key, version)))
+        let reads = stream::iter(entries).map(async |(key, _): (Key, KeyVersion)| {
+            Ok::<_, Unknown>(bucket.get(&key).await?.and_then(|version| Self::entry(bucket, key, version)))
         });
         let current: Vec<_> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await?;
         Ok(Some((current.into_iter().flatten().collect(), clock)))
-    }
-
-    /// Chains that have not changed for `unchanged_for`, by the broker's clock. From 2,000 records on, some may have changed since.
-    ///
-    /// # Errors
-    /// As [`Channels::aged`].
-    pub async fn old_chains(&self, unchanged_for: Duration) -> Result<Vec<Row<Chain>>, Unknown> {
-        operation::list(&self.bucket, async {
-            let (mut entries, clock) = Box::pin(oldest(&self.chains(), unchanged_for)).await?;
-            entries.retain(|entry| large::has_age(entry.written, unchanged_for, clock));
-            entries.into_iter().map(Entry::row).collect()
-        })
-        .await
     }
 
     /// Deletes the channels that were closed at least `closed_for` ago by the broker's clock. Returns how many this call
@@ -206,8 +189,8 @@ impl<S: Store> Channels<S> {
     /// As [`Channels::aged`], before any deletion; younger records may stay unread. Also unknown when one deletion is, after all
     /// others. A retry does the rest.
     pub async fn purge(&self, closed_for: Duration) -> Result<u64, Unknown> {
-        operation::list(&self.bucket, async {
-            let (entries, clock) = Box::pin(oldest(self, closed_for)).await?;
+        operation::list(&self.slot, async {
+            let (entries, clock) = Box::pin(self.entries_older_than(closed_for)).await?;
             let old = SignedDuration::try_from(closed_for).unwrap_or(SignedDuration::MAX);
             let mut due = Vec::new();
             for entry in entries {
@@ -219,9 +202,10 @@ impl<S: Store> Channels<S> {
                     due.push((key, row.revision));
                 }
             }
+            let bucket = self.slot.bucket().await?;
             let mut purges = stream::iter(due)
                 .map(async |(key, revision): (Key, u64)| {
-                    let purged = purge_revision(&self.bucket, &key, revision).await;
+                    let purged = purge_revision(bucket, &key, revision).await;
                     purged.map_err(|unknown| unknown.during("purge", key.as_str()))
                 })
                 .buffer_unordered(PURGES_AT_ONCE);
@@ -239,7 +223,7 @@ impl<S: Store> Channels<S> {
     }
 }
 
-fn aged_by_id(entries: Vec<Entry<Channel>>, clock: Timestamp) -> Result<Vec<AgedChannel>, Unknown> {
+fn aged_by_id(entries: Vec<TableEntry<Channel>>, clock: Timestamp) -> Result<Vec<AgedChannel>, Unknown> {
     let channels = entries.into_iter().map(|entry| {
         let unchanged_for = age(&entry, clock).unsigned_abs();
         Ok(AgedChannel { row: entry.row()?, unchanged_for })
@@ -249,32 +233,7 @@ fn aged_by_id(entries: Vec<Entry<Channel>>, clock: Timestamp) -> Result<Vec<Aged
     Ok(channels)
 }
 
-/// A table's records, and the broker's clock. It may leave out those below this age.
-async fn oldest<S: Store, R: Keyed>(table: &Table<S, R>, age: Duration) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
-    let Some(head) = large::head_if(&table.bucket, large::has_pages).await? else { return entries_once(table).await };
-    let filter = R::filter();
-    let mut entries = Vec::new();
-    let take = |key: Key, version| {
-        if filter.selects(key.as_str()) {
-            entries.extend(table.entry(key, version));
-        }
-    };
-    let scanned = large::scan_old(&table.bucket, 0, age, &head, take).await;
-    if large::needs_listing(&table.bucket, &scanned) {
-        drop(entries);
-        return entries_once(table).await;
-    }
-    scanned.map(|()| (entries, head.stream.clock))
-}
-
-/// Lists for the maintenance. A mirror would hold every closed channel until the next pass, which finds it too old.
-async fn entries_once<S: Store, R: Keyed>(table: &Table<S, R>) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
-    let listed = table.entries("list").await;
-    table.bucket.notes().release_mirror(&R::filter());
-    listed
-}
-
 /// Time since a record's last write, by the broker's clock.
-fn age(entry: &Entry<Channel>, clock: Timestamp) -> SignedDuration {
+fn age(entry: &TableEntry<Channel>, clock: Timestamp) -> SignedDuration {
     entry.written.duration_until(clock).max(SignedDuration::ZERO)
 }

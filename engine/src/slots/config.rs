@@ -14,27 +14,24 @@
 //!
 //! Uses [`crate::store`]. Tests: `tests/src/cases/config.rs` and in this file.
 
-pub mod kept;
-mod reseal;
-mod schedules;
-
 use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::Version;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::KeyVersion;
 use coordproto::record::config::{
-    Origin, PointerRecord, Proposal, attempt, bodies, body_key, instant_after, pointer_key,
+    ActivationProposal, PointerRecord, RevisionOrigin, attempt, bodies, body_key, instant_after, pointer_key,
 };
 use coordproto::slot::CONFIG;
 use jiff::Timestamp;
 
 use crate::env::Elapsed;
-use crate::slots::Settings;
+use crate::slots::BucketSettings;
 use crate::store::{
-    Bucket, OpenError, ROUNDS, ReadConsistency, Store, Write, back_off, check_value, operation, write_over,
+    Bucket, OpenError, ROUNDS, ReadConsistency, SlotBucket, Store, WriteContent, back_off, check_value, operation,
+    write_over,
 };
 
 /// How long an activation spends on deleting old bodies after it succeeded.
@@ -42,25 +39,25 @@ const DELETE_WITHIN: Duration = Duration::from_secs(2);
 
 /// The activations of a fleet. Clones share the bucket.
 pub struct Activations<S: Store> {
-    bucket: S::Bucket,
+    slot: SlotBucket<S::Bucket>,
     pointer: Key,
 }
 
 impl<S: Store> Clone for Activations<S> {
     fn clone(&self) -> Self {
-        Activations { bucket: self.bucket.clone(), pointer: self.pointer.clone() }
+        Activations { slot: self.slot.clone(), pointer: self.pointer.clone() }
     }
 }
 
 /// The active revision, as the pointer names it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Target {
+pub struct ActiveRevision {
     /// The active revision.
     pub revision: String,
     /// The fencing epoch of its activation.
     pub epoch: u64,
     /// Who wrote the revision, and when.
-    pub origin: Origin,
+    pub origin: RevisionOrigin,
     /// When it was activated. Always later than the activation before.
     pub activated_at: Timestamp,
 }
@@ -68,35 +65,35 @@ pub struct Target {
 /// The result of an activation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "another revision may be current"]
-pub enum Activation {
+pub enum ActivationAnswer {
     /// The revision is active. Its time may be later than the given one.
-    Activated(Target),
+    Activated(ActiveRevision),
     /// The expectation does not match this pointer. The activation left nothing behind.
-    Conflict(Target),
+    Conflict(ActiveRevision),
 }
 
 /// The result of a request for a revision's body.
 #[derive(Clone, PartialEq, Eq)]
-pub enum Payload {
+pub enum RevisionBody {
     /// The revision is active, and this is its body.
     Body(Bytes),
     /// Another revision is active, or none. Only the active body is kept.
-    NotCurrent(Option<Target>),
+    NotCurrent(Option<ActiveRevision>),
 }
 
 /// Hides the body from logs: it may hold the whole company in plain text.
-impl fmt::Debug for Payload {
+impl fmt::Debug for RevisionBody {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Payload::Body(body) => write!(f, "Body({} bytes)", body.len()),
-            Payload::NotCurrent(target) => f.debug_tuple("NotCurrent").field(target).finish(),
+            RevisionBody::Body(body) => write!(f, "Body({} bytes)", body.len()),
+            RevisionBody::NotCurrent(target) => f.debug_tuple("NotCurrent").field(target).finish(),
         }
     }
 }
 
 /// The current pointer.
 struct CurrentPointer {
-    target: Target,
+    target: ActiveRevision,
     /// The key of its body.
     body: Key,
 }
@@ -105,10 +102,14 @@ impl<S: Store> Activations<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Activations<S>, OpenError> {
-        let bucket = settings.open(store, &CONFIG).await?;
-        Ok(Activations { bucket, pointer: pointer_key() })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Activations<S>, OpenError> {
+        Ok(Activations::on(settings.open_slot(store, &CONFIG).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Activations<S> {
+        Activations { slot, pointer: pointer_key() }
     }
 
     /// Activates a revision with its `body`. `now` is the clock of this node.
@@ -120,17 +121,23 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// An invalid revision, origin or expectation, or a body or origin that is too large, before anything is sent. Unknown,
     /// also when the pointer cannot be read.
-    pub async fn activate(&self, proposal: &Proposal, body: Bytes, now: Timestamp) -> Result<Activation, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn activate(
+        &self,
+        proposal: &ActivationProposal,
+        body: Bytes,
+        now: Timestamp,
+    ) -> Result<ActivationAnswer, Error> {
+        operation::write(&self.slot, async {
             proposal.check()?;
-            self.check_sizes(proposal, &body)?;
+            let bucket = self.slot.bucket().await?;
+            self.check_sizes(bucket, proposal, &body)?;
             let activated = self.settle(proposal, &body, now).await;
             activated.map_err(|error| match error {
                 Error::Unknown(unknown) => unknown.during("activate", proposal.revision.as_str()).into(),
                 Error::BadArgument(error) => error.into(),
             })
         })
-        .no_if(|activation| matches!(activation, Activation::Conflict(_)))
+        .no_if(|activation| matches!(activation, ActivationAnswer::Conflict(_)))
         .await
     }
 
@@ -138,8 +145,8 @@ impl<S: Store> Activations<S> {
     ///
     /// # Errors
     /// Unknown, also for a pointer that cannot be read.
-    pub async fn target(&self) -> Result<Option<Target>, Unknown> {
-        operation::read(&self.bucket, async {
+    pub async fn target(&self) -> Result<Option<ActiveRevision>, Unknown> {
+        operation::read(&self.slot, async {
             let current = self.current().await.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
             Ok(current.map(|current| current.target))
         })
@@ -151,11 +158,12 @@ impl<S: Store> Activations<S> {
     ///
     /// # Errors
     /// Unknown, also without a quorum, and for a pointer that cannot be read.
-    pub async fn target_by_quorum(&self) -> Result<Option<Target>, Unknown> {
-        operation::read(&self.bucket, async {
+    pub async fn target_by_quorum(&self) -> Result<Option<ActiveRevision>, Unknown> {
+        operation::read(&self.slot, async {
             let during = |unknown: Unknown| unknown.during("target", self.pointer.as_str());
-            let quorum = ReadConsistency::Quorum(self.bucket.barrier(self.bucket.deadline()).await.map_err(during)?);
-            let listing = self.bucket.list(&Filter::only(&self.pointer), &quorum, self.bucket.deadline()).await;
+            let bucket = self.slot.bucket().await?;
+            let quorum = ReadConsistency::Quorum(bucket.barrier(bucket.deadline()).await.map_err(during)?);
+            let listing = bucket.list(&KeyFilter::only(&self.pointer), &quorum, bucket.deadline()).await;
             let Some((_, version)) = listing.map_err(during)?.entries.pop() else { return Ok(None) };
             Ok(self.read(&version).map_err(during)?.map(|current| current.target))
         })
@@ -169,9 +177,10 @@ impl<S: Store> Activations<S> {
     ///
     /// # Errors
     /// As [`Activations::target`].
-    pub async fn target_after(&self, known: &Target) -> Result<Option<Target>, Unknown> {
-        operation::read(&self.bucket, async {
-            let epoch = self.bucket.revision(&self.pointer, self.bucket.deadline()).await;
+    pub async fn target_after(&self, known: &ActiveRevision) -> Result<Option<ActiveRevision>, Unknown> {
+        operation::read(&self.slot, async {
+            let bucket = self.slot.bucket().await?;
+            let epoch = bucket.revision(&self.pointer, bucket.deadline()).await;
             let epoch = epoch.map_err(|unknown| unknown.during("target", self.pointer.as_str()))?;
             if epoch == known.epoch { Ok(Some(known.clone())) } else { self.target().await }
         })
@@ -184,38 +193,49 @@ impl<S: Store> Activations<S> {
     /// # Errors
     /// Unknown, also when the pointer cannot be read or its body is missing. Then the reply was stale, or another program
     /// deleted the body.
-    pub async fn payload(&self, revision: &str) -> Result<Payload, Unknown> {
-        operation::read(&self.bucket, async {
+    pub async fn payload(&self, revision: &str) -> Result<RevisionBody, Unknown> {
+        operation::read(&self.slot, async {
             self.fetch(revision).await.map_err(|unknown| unknown.during("payload", revision))
         })
-        .no_if(|payload| matches!(payload, Payload::NotCurrent(_)))
+        .no_if(|payload| matches!(payload, RevisionBody::NotCurrent(_)))
         .await
     }
 
-    fn check_sizes(&self, proposal: &Proposal, body: &Bytes) -> Result<(), BadArgument> {
-        let named = |what| move |error| BadArgument { what, ..error };
-        let body_key = body_key(&proposal.revision, &attempt(0))?;
-        check_value(&self.bucket, &body_key, &Write::Value(body.clone())).map_err(named("body"))?;
-        // The longest timestamp.
-        let pointer = pointer(proposal, attempt(0), Timestamp::MAX);
-        check_value(&self.bucket, &self.pointer, &Write::Value(pointer.encode())).map_err(named("origin"))
+    /// The key of the active revision's body.
+    #[doc(hidden)]
+    pub async fn active_body_key(&self) -> Result<Option<Key>, Unknown> {
+        Ok(self.current().await?.map(|current| current.body))
     }
 
-    async fn settle(&self, proposal: &Proposal, body: &Bytes, now: Timestamp) -> Result<Activation, Error> {
-        let bucket = &self.bucket;
+    fn check_sizes(&self, bucket: &S::Bucket, proposal: &ActivationProposal, body: &Bytes) -> Result<(), BadArgument> {
+        let named = |what| move |error| BadArgument { what, ..error };
+        let body_key = body_key(&proposal.revision, &attempt(0))?;
+        check_value(bucket, &body_key, &WriteContent::Value(body.clone())).map_err(named("body"))?;
+        // The longest timestamp.
+        let pointer = pointer(proposal, attempt(0), Timestamp::MAX);
+        check_value(bucket, &self.pointer, &WriteContent::Value(pointer.encode())).map_err(named("origin"))
+    }
+
+    async fn settle(
+        &self,
+        proposal: &ActivationProposal,
+        body: &Bytes,
+        now: Timestamp,
+    ) -> Result<ActivationAnswer, Error> {
+        let bucket = self.slot.bucket().await?;
         let mut seen = bucket.find(&self.pointer, bucket.deadline()).await?;
         for _ in 0..ROUNDS {
             let current = seen.as_ref().map(|last| self.read(&last.version)).transpose()?.flatten();
             if let Some(CurrentPointer { target, .. }) = &current
                 && !proposal.admits(Some(&target.revision))
             {
-                return Ok(Activation::Conflict(target.clone()));
+                return Ok(ActivationAnswer::Conflict(target.clone()));
             }
             let instant = instant_after(current.map(|current| current.target.activated_at), now);
             let pointer =
                 pointer(proposal, attempt(bucket.env().random()), instant.map_err(|cause| self.unknown(cause))?);
             let key = body_key(&pointer.revision, &pointer.attempt)?;
-            let stored = match write_over(bucket, &key, Write::Value(body.clone()), None).await {
+            let stored = match write_over(bucket, &key, WriteContent::Value(body.clone()), None).await {
                 Ok(Ok(revision)) => revision,
                 // Another activation drew the same random id. Draw again.
                 Ok(Err(_)) => continue,
@@ -223,13 +243,13 @@ impl<S: Store> Activations<S> {
                 Err(Error::Unknown(unknown)) => return Err(Unknown { landing: Landing::Settled, ..unknown }.into()),
                 Err(error) => return Err(error),
             };
-            match write_over(bucket, &self.pointer, Write::Value(pointer.encode()), seen.as_ref()).await? {
+            match write_over(bucket, &self.pointer, WriteContent::Value(pointer.encode()), seen.as_ref()).await? {
                 Ok(epoch) => {
-                    self.delete_others(&key, epoch).await;
-                    return Ok(Activation::Activated(target(pointer, epoch)));
+                    Self::delete_others(bucket, &key, epoch).await;
+                    return Ok(ActivationAnswer::Activated(target(pointer, epoch)));
                 }
                 Err(found) => {
-                    self.delete(&key, stored).await;
+                    Self::delete(bucket, &key, stored).await;
                     seen = found;
                 }
             }
@@ -237,32 +257,34 @@ impl<S: Store> Activations<S> {
         Err(self.unknown(Cause::Contended { rounds: ROUNDS }).into())
     }
 
-    async fn fetch(&self, revision: &str) -> Result<Payload, Unknown> {
+    async fn fetch(&self, revision: &str) -> Result<RevisionBody, Unknown> {
         let mut missed = None;
+        let bucket = self.slot.bucket().await?;
         for round in 0..ROUNDS {
             let current = match self.current().await? {
                 Some(current) if current.target.revision == revision => current,
-                other => return Ok(Payload::NotCurrent(other.map(|current| current.target))),
+                other => return Ok(RevisionBody::NotCurrent(other.map(|current| current.target))),
             };
-            let found = self.bucket.get(&current.body).await?;
+            let found = bucket.get(&current.body).await?;
             if let Some(body) = found.and_then(|version| version.value) {
-                return Ok(Payload::Body(body));
+                return Ok(RevisionBody::Body(body));
             }
             // The revision was activated again between the two reads, or one reply was stale.
             if missed.replace(current.target.epoch) == Some(current.target.epoch) {
-                back_off(self.bucket.env(), round, 0).await;
+                back_off(bucket.env(), round, 0).await;
             }
         }
         Err(self.unknown(Cause::Garbage("a pointer whose body is not found".into())))
     }
 
     async fn current(&self) -> Result<Option<CurrentPointer>, Unknown> {
-        let Some(version) = self.bucket.get(&self.pointer).await? else { return Ok(None) };
+        let bucket = self.slot.bucket().await?;
+        let Some(version) = bucket.get(&self.pointer).await? else { return Ok(None) };
         self.read(&version)
     }
 
     /// Decodes a pointer. `None` for a marker.
-    fn read(&self, version: &Version) -> Result<Option<CurrentPointer>, Unknown> {
+    fn read(&self, version: &KeyVersion) -> Result<Option<CurrentPointer>, Unknown> {
         let Some(value) = &version.value else { return Ok(None) };
         let record = PointerRecord::decode(value).map_err(|cause| self.unknown(cause))?;
         let body = body_key(&record.revision, &record.attempt);
@@ -276,70 +298,75 @@ impl<S: Store> Activations<S> {
     }
 
     /// Deletes all bodies older than the pointer at `epoch`, except the one at `current`.
-    async fn delete_others(&self, current: &Key, epoch: u64) {
-        let by = self.bucket.env().now() + DELETE_WITHIN;
-        let deleted = self.bucket.env().within(by, async {
-            let index = self.bucket.index(&bodies(), by).await?;
+    async fn delete_others(bucket: &S::Bucket, current: &Key, epoch: u64) {
+        let by = bucket.env().now() + DELETE_WITHIN;
+        let deleted = bucket.env().within(by, async {
+            let index = bucket.index(&bodies(), by).await?;
             for key in index.keys().filter(|key| key != current) {
-                self.bucket.purge(&key, epoch - 1).await?;
+                bucket.purge(&key, epoch - 1).await?;
             }
             Ok(())
         });
-        self.log_unknown(deleted.await);
+        Self::log_unknown(bucket, deleted.await);
     }
 
     /// Deletes the body of an attempt that did not move the pointer.
-    async fn delete(&self, key: &Key, revision: u64) {
-        let by = self.bucket.env().now() + DELETE_WITHIN;
-        let deleted = self.bucket.env().within(by, self.bucket.purge(key, revision)).await;
-        self.log_unknown(deleted.map(|deleted| deleted.map(drop)));
+    async fn delete(bucket: &S::Bucket, key: &Key, revision: u64) {
+        let by = bucket.env().now() + DELETE_WITHIN;
+        let deleted = bucket.env().within(by, bucket.purge(key, revision)).await;
+        Self::log_unknown(bucket, deleted.map(|deleted| deleted.map(drop)));
     }
 
-    fn log_unknown(&self, deleted: Result<Result<(), Unknown>, Elapsed>) {
+    fn log_unknown(bucket: &S::Bucket, deleted: Result<Result<(), Unknown>, Elapsed>) {
         let unknown = match deleted {
             Ok(Ok(())) => return,
             Ok(Err(unknown)) => unknown,
-            Err(Elapsed) => Unknown::in_flight("delete", self.bucket.name(), Cause::Timeout),
+            Err(Elapsed) => Unknown::in_flight("delete", bucket.name(), Cause::Timeout),
         };
-        tracing::debug!(bucket = self.bucket.name(), %unknown, "config_bodies_left_behind");
+        tracing::debug!(bucket = bucket.name(), %unknown, "config_bodies_left_behind");
     }
 }
 
-fn pointer(proposal: &Proposal, attempt: String, activated_at: Timestamp) -> PointerRecord {
+fn pointer(proposal: &ActivationProposal, attempt: String, activated_at: Timestamp) -> PointerRecord {
     let revision = proposal.revision.clone();
     let origin = proposal.origin.clone();
     PointerRecord { revision, attempt, activated_at, origin }
 }
 
-fn target(record: PointerRecord, epoch: u64) -> Target {
+fn target(record: PointerRecord, epoch: u64) -> ActiveRevision {
     let PointerRecord { revision, activated_at, origin, .. } = record;
-    Target { revision, epoch, origin, activated_at }
+    ActiveRevision { revision, epoch, origin, activated_at }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
-    use coordproto::slot::Retention;
+    use coordproto::slot::RetentionSettings;
     use parking_lot::Mutex;
 
     use super::*;
     use crate::env::Env;
-    use crate::store::faulty::{Fault, Faulty, Verb};
-    use crate::store::memory::Memory;
+    use crate::store::faulty::{BucketVerb, Fault, FaultyStore};
+    use crate::store::memory::MemoryStore;
 
     #[tokio::test(start_paused = true)]
     async fn target_after_a_known_one_reads_the_pointer_only_at_another_epoch() {
-        let settings = Settings { prefix: "t".into(), replicas: 1, retention: Retention::default() };
-        let config = Activations::open(&Memory::new(Env::seeded(1)), &settings).await.unwrap();
+        let settings = BucketSettings { prefix: "t".into(), replicas: 1, retention: RetentionSettings::default() };
+        let config = Activations::open(&MemoryStore::new(Env::seeded(1)), &settings).await.unwrap();
         let at = Timestamp::UNIX_EPOCH;
-        let origin =
-            Origin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at: at };
-        let activate = async || config.activate(&Proposal::new("cfg-1", origin.clone()), "body".into(), at).await;
-        let Ok(Activation::Activated(first)) = activate().await else { panic!("it expects nothing") };
-        let known = Target { revision: "not in the store".into(), ..first };
+        let origin = RevisionOrigin {
+            author: "ada".into(),
+            author_kind: "operator".into(),
+            source: "api".into(),
+            created_at: at,
+        };
+        let activate =
+            async || config.activate(&ActivationProposal::new("cfg-1", origin.clone()), "body".into(), at).await;
+        let Ok(ActivationAnswer::Activated(first)) = activate().await else { panic!("it expects nothing") };
+        let known = ActiveRevision { revision: "not in the store".into(), ..first };
         assert_eq!(config.target_after(&known).await.unwrap().as_ref(), Some(&known));
-        let Ok(Activation::Activated(second)) = activate().await else { panic!("it expects nothing") };
+        let Ok(ActivationAnswer::Activated(second)) = activate().await else { panic!("it expects nothing") };
         assert_eq!(config.target_after(&known).await.unwrap(), Some(second));
     }
 
@@ -347,29 +374,33 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn activation_while_another_write_is_in_process_waits_until_its_deadline() {
         let env = Env::seeded(1);
-        let (store, under_way) = (Memory::new(env.clone()), Arc::new(Mutex::new(0)));
+        let (store, under_way) = (MemoryStore::new(env.clone()), Arc::new(Mutex::new(0)));
         let left = under_way.clone();
-        let faulty = Faulty::new(store, env.clone(), move |call| {
+        let faulty = FaultyStore::new(store, env.clone(), move |call| {
             let mut left = left.lock();
-            if call.verb != Verb::Put || call.about != "pointer" || *left == 0 {
+            if call.verb != BucketVerb::Put || call.about != "pointer" || *left == 0 {
                 return Fault::None;
             }
             *left -= 1;
             Fault::InProcess
         });
-        let settings = Settings { prefix: "t".into(), replicas: 1, retention: Retention::default() };
+        let settings = BucketSettings { prefix: "t".into(), replicas: 1, retention: RetentionSettings::default() };
         let config = Activations::open(&faulty, &settings).await.unwrap();
         let at: Timestamp = "2026-01-02T03:04:05Z".parse().unwrap();
         let activate = async |revision: &str| {
-            let origin =
-                Origin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at: at };
-            config.activate(&Proposal::new(revision, origin), "body".into(), at).await
+            let origin = RevisionOrigin {
+                author: "ada".into(),
+                author_kind: "operator".into(),
+                source: "api".into(),
+                created_at: at,
+            };
+            config.activate(&ActivationProposal::new(revision, origin), "body".into(), at).await
         };
 
         *under_way.lock() = 12;
-        let Activation::Activated(first) = activate("cfg-1").await.unwrap() else { panic!("it expects nothing") };
+        let ActivationAnswer::Activated(first) = activate("cfg-1").await.unwrap() else { panic!("it expects nothing") };
         *under_way.lock() = 10_000;
-        let by = config.bucket.deadline();
+        let by = config.slot.opened().unwrap().deadline();
         let unknown = activate("cfg-2").await.unwrap_err().unknown().cloned().expect("unknown");
         assert_eq!((unknown.cause, unknown.landing), (Cause::Refused, Landing::InFlight));
         let late = env.now().since(by);

@@ -10,17 +10,17 @@
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::key::Filter;
+use coordproto::key::KeyFilter;
 use coordproto::record::cooldown::{CooldownRecord, Credential};
 use coordproto::slot::COOLDOWNS;
 use jiff::Timestamp;
 use tokio::sync::oneshot;
 
 use crate::safe_default::SafeDefault;
-use crate::slots::Settings;
+use crate::slots::BucketSettings;
 use crate::store::listing::LIST_WITHIN;
-use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write, operation};
+use crate::store::modify::{FirstRequest, ModifyStep, modify};
+use crate::store::{Bucket, OpenError, ReadConsistency, SlotBucket, Store, WriteContent, operation};
 use crate::tasks;
 
 /// How long the report of a cooldown may take. The refused call is about to be retried.
@@ -29,12 +29,12 @@ pub const REPORT_WITHIN: Duration = Duration::from_secs(2);
 /// The cooling credentials of a fleet. Clones share the bucket.
 #[derive(Clone)]
 pub struct Cooldowns<S: Store> {
-    bucket: S::Bucket,
+    slot: SlotBucket<S::Bucket>,
 }
 
 /// A credential that is cooling down.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Cooling {
+pub struct CoolingCredential {
     /// The provider entry and a hint.
     pub credential: Credential,
     /// When it may be used again.
@@ -45,9 +45,14 @@ impl<S: Store> Cooldowns<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Cooldowns<S>, OpenError> {
-        Ok(Cooldowns { bucket: settings.open(store, &COOLDOWNS).await? })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Cooldowns<S>, OpenError> {
+        Ok(Cooldowns::on(settings.open_slot(store, &COOLDOWNS).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Cooldowns<S> {
+        Cooldowns { slot }
     }
 
     /// Records that a credential cools down until `until`. A later time that is recorded already stays. Returns the recorded
@@ -56,8 +61,8 @@ impl<S: Store> Cooldowns<S> {
     /// # Errors
     /// Unknown.
     pub async fn report(&self, credential: &Credential, until: Timestamp) -> Result<Timestamp, Unknown> {
-        operation::write(&self.bucket, async {
-            let bucket = self.bucket.clone();
+        operation::write(&self.slot, async {
+            let bucket = self.slot.bucket().await?.clone();
             let about = credential.to_string();
             let credential = credential.clone();
             let (tell, told) = oneshot::channel();
@@ -78,17 +83,18 @@ impl<S: Store> Cooldowns<S> {
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn active(&self, now: Timestamp) -> Result<Vec<Cooling>, Unknown> {
-        operation::list(&self.bucket, async {
-            let filter = Filter::every();
-            let by = self.bucket.env().now() + LIST_WITHIN;
-            let listing = self.bucket.list(&filter, &ReadConsistency::Leader, by).await;
+    pub async fn active(&self, now: Timestamp) -> Result<Vec<CoolingCredential>, Unknown> {
+        operation::list(&self.slot, async {
+            let filter = KeyFilter::every();
+            let bucket = self.slot.bucket().await?;
+            let by = bucket.env().now() + LIST_WITHIN;
+            let listing = bucket.list(&filter, &ReadConsistency::Leader, by).await;
             let listing = listing.map_err(|unknown| unknown.during("active", COOLDOWNS.name))?;
             let cooling = listing.entries.into_iter().filter_map(|(key, version)| {
                 let credential = Credential::from_key(&key)?;
                 let value = version.value?;
                 let until = CooldownRecord::decode(&value).ok()?.until;
-                (until > now).then_some(Cooling { credential, until })
+                (until > now).then_some(CoolingCredential { credential, until })
             });
             Ok(cooling.collect())
         })
@@ -98,12 +104,12 @@ impl<S: Store> Cooldowns<S> {
 
 async fn report<B: Bucket>(bucket: &B, credential: &Credential, until: Timestamp) -> Result<Timestamp, Unknown> {
     let about = credential.to_string();
-    let cooled = modify(bucket, credential.key(), Begin::Writing, ("report", &about), |found| {
+    let cooled = modify(bucket, credential.key(), FirstRequest::Writing, ("report", &about), |found| {
         // Replace a record that cannot be read.
         let stands = found.and_then(|value| CooldownRecord::decode(value).ok());
         Ok(match stands {
-            Some(record) if record.until >= until => Step::Keep(record.until),
-            _ => Step::Put(Write::Value(CooldownRecord { until }.encode()), until),
+            Some(record) if record.until >= until => ModifyStep::Keep(record.until),
+            _ => ModifyStep::Put(WriteContent::Value(CooldownRecord { until }.encode()), until),
         })
     });
     cooled.await.map_err(|error| match error {
@@ -114,8 +120,8 @@ async fn report<B: Bucket>(bucket: &B, credential: &Credential, until: Timestamp
 }
 
 /// Readers keep the cooldowns that they know.
-impl SafeDefault for Vec<Cooling> {
-    fn safe_default(unknown: Unknown) -> Vec<Cooling> {
+impl SafeDefault for Vec<CoolingCredential> {
+    fn safe_default(unknown: Unknown) -> Vec<CoolingCredential> {
         tracing::warn!(%unknown, "credential_cooldowns_unread");
         Vec::new()
     }

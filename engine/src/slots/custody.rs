@@ -10,7 +10,7 @@
 use coordproto::answer::{Error, Unknown};
 use coordproto::record::custody::CustodyRecord;
 
-use super::table::{Create, Table};
+use super::table::{CreateAnswer, Table};
 use crate::safe_default::SafeDefault;
 use crate::store::{Store, operation};
 
@@ -20,7 +20,7 @@ pub type Custody<S> = Table<S, CustodyRecord>;
 /// What a node does with its copy of a batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "two nodes may have a copy"]
-pub enum Copy {
+pub enum CustodyAnswer {
     /// This node keeps the batch.
     Keep,
     /// The result is unknown. Keep the copy, and claim again at the next boot at the latest.
@@ -30,10 +30,10 @@ pub enum Copy {
 }
 
 /// A second copy can be deleted later, but a lost batch is gone.
-impl SafeDefault for Copy {
-    fn safe_default(unknown: Unknown) -> Copy {
+impl SafeDefault for CustodyAnswer {
+    fn safe_default(unknown: Unknown) -> CustodyAnswer {
         tracing::warn!(%unknown, "custody_unsettled");
-        Copy::KeepAndAskAgain
+        CustodyAnswer::KeepAndAskAgain
     }
 }
 
@@ -42,15 +42,15 @@ impl<S: Store> Custody<S> {
     ///
     /// # Errors
     /// An empty batch or node, or a too long batch, before anything is sent. Unknown, also when the record cannot be read.
-    pub async fn claim(&self, batch: &str, node: &str) -> Result<Copy, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn claim(&self, batch: &str, node: &str) -> Result<CustodyAnswer, Error> {
+        operation::write(&self.slot, async {
             let claim = CustodyRecord { batch: batch.to_owned(), node: node.to_owned() };
             Ok(match self.create(&claim).await? {
-                Create::Exists(keeper) if keeper.record.node != node => Copy::Delete(keeper.record.node),
-                _ => Copy::Keep,
+                CreateAnswer::Exists(keeper) if keeper.record.node != node => CustodyAnswer::Delete(keeper.record.node),
+                _ => CustodyAnswer::Keep,
             })
         })
-        .no_if(|copy| matches!(copy, Copy::Delete(_)))
+        .no_if(|copy| matches!(copy, CustodyAnswer::Delete(_)))
         .await
     }
 }

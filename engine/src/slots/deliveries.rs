@@ -1,10 +1,10 @@
 //! Claims on deliveries: whether any node has handled one already.
 //!
-//! A delivery is named by its source and its id there. One without an id is compared with the newest body. The first claim wins
-//! until its deadline. The next claimant checks the deadline with its own clock. The bucket's age must be longer than the
+//! A delivery is named by its source and its id there. The first claim wins until its deadline.
+//! The next claimant checks the deadline with its own clock. The bucket's age must be longer than the
 //! longest claim.
 //!
-//! Every [`Attempt`] has an id of its own. With it, an attempt recognises and releases its own claim, also after a lost
+//! Every [`DeliveryAttempt`] has an id of its own. With it, an attempt recognises and releases its own claim, also after a lost
 //! reply.
 //!
 //! When the result is unknown, the node handles the delivery, because the source does not send it again.
@@ -15,25 +15,24 @@ use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::key::Key;
-use coordproto::record::claim::{self, ClaimRecord, Stands};
-use coordproto::record::newest_body::{self, Arrival};
+use coordproto::record::claim::{self, ClaimRecord, DeliveryClaimState};
 use coordproto::slot::CLAIMS;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::safe_default::SafeDefault;
-use crate::slots::Settings;
-use crate::store::modify::{Begin, Step, modify};
-use crate::store::{Bucket, OpenError, Store, Write, operation};
+use crate::slots::BucketSettings;
+use crate::store::modify::{FirstRequest, ModifyStep, modify};
+use crate::store::{Bucket, OpenError, SlotBucket, Store, WriteContent, operation};
 
 /// The claims on deliveries. Clones share the bucket.
 #[derive(Clone)]
 pub struct DeliveryClaims<S: Store> {
-    bucket: S::Bucket,
+    slot: SlotBucket<S::Bucket>,
 }
 
 /// One node's handling of one delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Attempt {
+pub struct DeliveryAttempt {
     key: Key,
     /// The source and the id, for errors.
     about: Box<str>,
@@ -44,7 +43,7 @@ pub struct Attempt {
 /// The result of a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "a delivery that was seen must not be handled again"]
-pub enum Delivery {
+pub enum DeliveryClaim {
     /// This attempt has the claim: it is the first, or the earlier claim expired.
     First,
     /// Another attempt has the claim. Nothing was written.
@@ -58,45 +57,60 @@ impl<S: Store> DeliveryClaims<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<DeliveryClaims<S>, OpenError> {
-        Ok(DeliveryClaims { bucket: settings.open(store, &CLAIMS).await? })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<DeliveryClaims<S>, OpenError> {
+        Ok(DeliveryClaims::on(settings.open_slot(store, &CLAIMS).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> DeliveryClaims<S> {
+        DeliveryClaims { slot }
     }
 
     /// The longest possible claim: the bucket's age in force, not this build's default. Unlimited for a bucket without an
     /// age.
-    pub fn longest_claim(&self) -> Duration {
-        self.bucket.age().unwrap_or(Duration::MAX)
+    ///
+    /// # Errors
+    /// Unknown, if this is the first use of the bucket and it does not open.
+    pub async fn longest_claim(&self) -> Result<Duration, Unknown> {
+        let bucket = self.slot.bucket().await?;
+        Ok(bucket.age().unwrap_or(Duration::MAX))
     }
 
     /// Creates an attempt at the delivery `id` of `source`. Sends nothing.
     ///
     /// # Errors
     /// An empty source or id, a control character in one of them, or both too long for a key.
-    pub fn attempt(&self, source: &str, id: &str) -> Result<Attempt, BadArgument> {
+    pub fn attempt(&self, source: &str, id: &str) -> Result<DeliveryAttempt, BadArgument> {
         let key = claim::key(source, id)?;
-        let by = format!("{:016x}", self.bucket.env().random());
-        Ok(Attempt { key, about: format!("{source} {id}").into(), by })
+        let by = format!("{:016x}", self.slot.env().random());
+        Ok(DeliveryAttempt { key, about: format!("{source} {id}").into(), by })
     }
 
     /// As [`DeliveryClaims::attempt`], under an id that a later process knows, too. It then finds the claim its own.
     ///
     /// # Errors
     /// As [`DeliveryClaims::attempt`].
-    pub fn attempt_as(&self, source: &str, id: &str, by: &str) -> Result<Attempt, BadArgument> {
-        Ok(Attempt { by: by.to_owned(), ..self.attempt(source, id)? })
+    pub fn attempt_as(&self, source: &str, id: &str, by: &str) -> Result<DeliveryAttempt, BadArgument> {
+        Ok(DeliveryAttempt { by: by.to_owned(), ..self.attempt(source, id)? })
     }
 
     /// Claims a delivery from `now` on for `ttl`. Takes one request if the delivery is new.
     ///
     /// # Errors
     /// A TTL of 0 or above [`DeliveryClaims::longest_claim`], before anything is sent. Unknown.
-    pub async fn claim(&self, attempt: &Attempt, ttl: Duration, now: Timestamp) -> Result<Delivery, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn claim(
+        &self,
+        attempt: &DeliveryAttempt,
+        ttl: Duration,
+        now: Timestamp,
+    ) -> Result<DeliveryClaim, Error> {
+        operation::write(&self.slot, async {
             let bad_ttl = |rule| BadArgument::new("ttl", format!("{ttl:?} for {}", attempt.about), rule);
-            let longest = self.longest_claim();
+            let longest = self.longest_claim().await?;
+            let bucket = self.slot.bucket().await?;
             if ttl > longest {
-                return Err(bad_ttl(format!("at most {longest:?}, the age in force of {}", self.bucket.name())).into());
+                return Err(bad_ttl(format!("at most {longest:?}, the age in force of {}", bucket.name())).into());
             }
             if ttl.is_zero() {
                 return Err(bad_ttl("a claim lasts longer than that".to_owned()).into());
@@ -104,35 +118,18 @@ impl<S: Store> DeliveryClaims<S> {
             let lasts = SignedDuration::try_from(ttl).unwrap_or(SignedDuration::MAX);
             let until = now.saturating_add(lasts).unwrap_or(Timestamp::MAX);
             let value = ClaimRecord { until, by: Some(attempt.by.clone()) }.encode();
-            modify(&self.bucket, &attempt.key, Begin::Writing, ("claim", &attempt.about), |found| {
+            modify(bucket, &attempt.key, FirstRequest::Writing, ("claim", &attempt.about), |found| {
                 Ok(match claim::stands(found.map(|value| &value[..]), &attempt.by, now) {
-                    Stands::Free => Step::Put(Write::Value(value.clone()), Delivery::First),
-                    Stands::Own => Step::Keep(Delivery::First),
-                    Stands::Seen(until) => Step::Keep(Delivery::Seen { until }),
+                    DeliveryClaimState::Free => {
+                        ModifyStep::Put(WriteContent::Value(value.clone()), DeliveryClaim::First)
+                    }
+                    DeliveryClaimState::Own => ModifyStep::Keep(DeliveryClaim::First),
+                    DeliveryClaimState::Seen(until) => ModifyStep::Keep(DeliveryClaim::Seen { until }),
                 })
             })
             .await
         })
-        .no_if(|delivery| matches!(delivery, Delivery::Seen { .. }))
-        .await
-    }
-
-    /// Says for each of a source's arrivals without an id whether it is new. A repeat of the newest body `within` that time is
-    /// not. Takes one read and at most one write.
-    ///
-    /// # Errors
-    /// As [`DeliveryClaims::attempt`]. Unknown: call it again with these arrivals, or the stored body may not be the newest.
-    pub async fn claim_bodies(&self, source: &str, arrivals: &[Arrival], within: Duration) -> Result<Vec<bool>, Error> {
-        operation::write(&self.bucket, async {
-            modify(&self.bucket, &newest_body::key(source)?, Begin::Reading, ("claim", source), |found| {
-                Ok(match newest_body::judge(found.map(|value| &value[..]), arrivals, within) {
-                    (are_new, Some(newest)) => Step::Put(Write::Value(newest), are_new),
-                    (are_new, None) => Step::Keep(are_new),
-                })
-            })
-            .await
-        })
-        .no_if(|are_new| !are_new.contains(&true))
+        .no_if(|delivery| matches!(delivery, DeliveryClaim::Seen { .. }))
         .await
     }
 
@@ -141,12 +138,13 @@ impl<S: Store> DeliveryClaims<S> {
     ///
     /// # Errors
     /// Unknown. The claim expires by itself.
-    pub async fn release(&self, attempt: &Attempt) -> Result<bool, Error> {
-        operation::write(&self.bucket, async {
-            modify(&self.bucket, &attempt.key, Begin::Reading, ("release", &attempt.about), |found| {
+    pub async fn release(&self, attempt: &DeliveryAttempt) -> Result<bool, Error> {
+        operation::write(&self.slot, async {
+            let bucket = self.slot.bucket().await?;
+            modify(bucket, &attempt.key, FirstRequest::Reading, ("release", &attempt.about), |found| {
                 let own =
                     found.and_then(|value| ClaimRecord::decode(value)).is_some_and(|record| record.is_by(&attempt.by));
-                Ok(if own { Step::Put(Write::Removal, true) } else { Step::Keep(false) })
+                Ok(if own { ModifyStep::Put(WriteContent::Removal, true) } else { ModifyStep::Keep(false) })
             })
             .await
         })
@@ -156,9 +154,9 @@ impl<S: Store> DeliveryClaims<S> {
 }
 
 /// At worst the delivery is handled twice.
-impl SafeDefault for Delivery {
-    fn safe_default(unknown: Unknown) -> Delivery {
+impl SafeDefault for DeliveryClaim {
+    fn safe_default(unknown: Unknown) -> DeliveryClaim {
         tracing::warn!(%unknown, "delivery_claim_unread");
-        Delivery::First
+        DeliveryClaim::First
     }
 }

@@ -13,21 +13,21 @@ use coordproto::slot::FIRES;
 use jiff::Timestamp;
 
 use crate::safe_default::SafeDefault;
-use crate::slots::Settings;
+use crate::slots::BucketSettings;
 use crate::store::create::create;
-use crate::store::outcome::Create;
-use crate::store::{OpenError, Store, operation};
+use crate::store::outcome::CreateAnswer;
+use crate::store::{OpenError, SlotBucket, Store, operation};
 
 /// The claimed dispatches of a fleet. Clones share the bucket.
 #[derive(Clone)]
 pub struct Fires<S: Store> {
-    bucket: S::Bucket,
+    slot: SlotBucket<S::Bucket>,
 }
 
 /// The result of a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use = "only the node that claimed a dispatch may fire it"]
-pub enum Fire {
+pub enum FireClaim {
     /// This call claimed it.
     Claimed,
     /// It was claimed before.
@@ -35,10 +35,10 @@ pub enum Fire {
 }
 
 /// A missed dispatch is better than work that is done twice.
-impl SafeDefault for Fire {
-    fn safe_default(unknown: Unknown) -> Fire {
+impl SafeDefault for FireClaim {
+    fn safe_default(unknown: Unknown) -> FireClaim {
         tracing::warn!(%unknown, "scheduled_fire_withheld");
-        Fire::Taken
+        FireClaim::Taken
     }
 }
 
@@ -46,25 +46,31 @@ impl<S: Store> Fires<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Fires<S>, OpenError> {
-        Ok(Fires { bucket: settings.open(store, &FIRES).await? })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Fires<S>, OpenError> {
+        Ok(Fires::on(settings.open_slot(store, &FIRES).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Fires<S> {
+        Fires { slot }
     }
 
     /// Claims a dispatch by its name. Of several callers, one succeeds. `at` is for operators only.
     ///
     /// # Errors
     /// An empty or too long name, before anything is sent. Unknown.
-    pub async fn claim_fire(&self, fire: &str, at: Timestamp) -> Result<Fire, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn claim_fire(&self, fire: &str, at: Timestamp) -> Result<FireClaim, Error> {
+        operation::write(&self.slot, async {
             let key = key(fire)?;
-            let created = create(&self.bucket, &key, FireRecord { at }.encode()).await;
+            let bucket = self.slot.bucket().await?;
+            let created = create(bucket, &key, FireRecord { at }.encode()).await;
             match created.map_err(|error| error.during("claim_fire", key.as_str()))? {
-                Create::Created(_) => Ok(Fire::Claimed),
-                Create::Exists(_) => Ok(Fire::Taken),
+                CreateAnswer::Created(_) => Ok(FireClaim::Claimed),
+                CreateAnswer::Exists(_) => Ok(FireClaim::Taken),
             }
         })
-        .no_if(|fire| *fire == Fire::Taken)
+        .no_if(|fire| *fire == FireClaim::Taken)
         .await
     }
 }

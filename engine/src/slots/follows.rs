@@ -7,19 +7,19 @@
 //! Uses [`crate::store`]. Tests: `tests/src/cases/follows.rs`.
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::record::follow::{Thread, value};
+use coordproto::record::follow::{ChatThread, value};
 use coordproto::slot::FOLLOWS;
 
 use crate::safe_default::SafeDefault;
-use crate::slots::Settings;
+use crate::slots::BucketSettings;
 use crate::store::outcome::Row;
 use crate::store::remove::{mark_current, set};
-use crate::store::{Bucket, OpenError, Store, operation};
+use crate::store::{Bucket, OpenError, SlotBucket, Store, operation};
 
 /// The followed threads of a fleet. Clones share the bucket.
 #[derive(Clone)]
 pub struct Follows<S: Store> {
-    bucket: S::Bucket,
+    slot: SlotBucket<S::Bucket>,
 }
 
 /// Whether a seat follows a thread.
@@ -44,19 +44,25 @@ impl<S: Store> Follows<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Follows<S>, OpenError> {
-        Ok(Follows { bucket: settings.open(store, &FOLLOWS).await? })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Follows<S>, OpenError> {
+        Ok(Follows::on(settings.open_slot(store, &FOLLOWS).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Follows<S> {
+        Follows { slot }
     }
 
     /// Follows a thread, and renews the record if it exists. A follow that is applied late never undoes a later unfollow.
     ///
     /// # Errors
     /// An incomplete or too long identity, before anything is sent. Unknown.
-    pub async fn follow(&self, thread: &Thread<'_>) -> Result<(), Error> {
-        operation::write(&self.bucket, async {
+    pub async fn follow(&self, thread: &ChatThread<'_>) -> Result<(), Error> {
+        operation::write(&self.slot, async {
             let key = thread.key()?;
-            let written = set(&self.bucket, &key, value()).await;
+            let bucket = self.slot.bucket().await?;
+            let written = set(bucket, &key, value()).await;
             written.map(drop).map_err(|error| error.during("follow", key.as_str()))
         })
         .await
@@ -66,10 +72,11 @@ impl<S: Store> Follows<S> {
     ///
     /// # Errors
     /// Unknown.
-    pub async fn following(&self, thread: &Thread<'_>) -> Result<Following, Unknown> {
-        operation::read(&self.bucket, async {
+    pub async fn following(&self, thread: &ChatThread<'_>) -> Result<Following, Unknown> {
+        operation::read(&self.slot, async {
             let Ok(key) = thread.key() else { return Ok(Following::No) };
-            let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("following", key.as_str()))?;
+            let bucket = self.slot.bucket().await?;
+            let version = bucket.get(&key).await.map_err(|unknown| unknown.during("following", key.as_str()))?;
             Ok(if Row::live(version).is_some() { Following::Yes } else { Following::No })
         })
         .no_if(|following| *following == Following::No)
@@ -81,11 +88,12 @@ impl<S: Store> Follows<S> {
     ///
     /// # Errors
     /// An incomplete or too long identity, before anything is sent. Unknown.
-    pub async fn unfollow(&self, thread: &Thread<'_>) -> Result<bool, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn unfollow(&self, thread: &ChatThread<'_>) -> Result<bool, Error> {
+        operation::write(&self.slot, async {
             let key = thread.key()?;
+            let bucket = self.slot.bucket().await?;
             let (ended, _) =
-                mark_current(&self.bucket, &key).await.map_err(|unknown| unknown.during("unfollow", key.as_str()))?;
+                mark_current(bucket, &key).await.map_err(|unknown| unknown.during("unfollow", key.as_str()))?;
             Ok(ended)
         })
         .no_if(|is_done| !is_done)

@@ -4,22 +4,17 @@
 //!
 //! Uses [`crate::store`]. Tests: `tests/src/cases`.
 
-pub mod brakes;
+#[cfg_attr(not(internal_docs), doc(hidden))]
 pub mod buckets;
 pub mod budgets;
-pub mod changes;
 pub mod channels;
 pub mod config;
-pub mod conversations;
 pub mod cooldowns;
 pub mod custody;
 pub mod deliveries;
 pub mod fires;
 pub mod follows;
-pub mod histories;
-pub mod inbox;
 pub mod integrations;
-pub mod keys;
 pub mod ledger;
 pub mod mailboxes;
 pub mod objects;
@@ -33,22 +28,23 @@ pub mod status;
 pub mod table;
 
 use coordproto::answer::BadArgument;
-use coordproto::slot::{Retention, SLOTS, Slot};
+use coordproto::slot::{RetentionSettings, SLOTS, Slot};
 
-use crate::store::{BucketSpec, OpenError, Store};
+use crate::store::{BucketSpec, OpenError, SlotBucket, Store};
 
 /// The settings of a node's buckets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
+#[cfg_attr(not(internal_docs), doc(hidden))]
+pub struct BucketSettings {
     /// The first part of every bucket's name.
     pub prefix: String,
     /// The fewest replicas that a bucket may have.
     pub replicas: u8,
     /// The durations that the ages of new buckets follow from.
-    pub retention: Retention,
+    pub retention: RetentionSettings,
 }
 
-impl Settings {
+impl BucketSettings {
     /// This node's specification of a slot's bucket.
     pub fn spec(&self, slot: &Slot) -> BucketSpec {
         BucketSpec::of(slot, &self.prefix, self.retention, self.replicas)
@@ -74,5 +70,17 @@ impl Settings {
     /// unknown.
     pub async fn open<S: Store>(&self, store: &S, slot: &Slot) -> Result<S::Bucket, OpenError> {
         store.open_or_create(slot, &self.spec(slot)).await
+    }
+
+    /// As [`BucketSettings::open`], with the counts of the slot's operations.
+    ///
+    /// # Errors
+    /// As [`BucketSettings::open`].
+    pub async fn open_slot<S: Store>(
+        &self,
+        store: &S,
+        slot: &'static Slot,
+    ) -> Result<SlotBucket<S::Bucket>, OpenError> {
+        store.open_slot(slot, &self.spec(slot)).await
     }
 }

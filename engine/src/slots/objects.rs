@@ -12,10 +12,10 @@ use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::record::objects::{BackendRecord, CollectionRecord};
 use coordproto::slot::OBJECTS;
 
-use super::table::{Create, Table};
-use crate::metrics::answers::{Answer, Failure};
-use crate::slots::Settings;
-use crate::store::{OpenError, Store, operation};
+use super::table::{CreateAnswer, Table};
+use crate::metrics::answers::{OperationEnd, OperationError};
+use crate::slots::BucketSettings;
+use crate::store::{OpenError, SlotBucket, Store, operation};
 
 /// The records about a company's files. Clones share the bucket.
 #[derive(Clone)]
@@ -43,10 +43,10 @@ pub enum BootRefused {
     BadArgument(#[from] BadArgument),
 }
 
-impl Failure for BootRefused {
-    fn answer(&self) -> Option<Answer> {
+impl OperationError for BootRefused {
+    fn answer(&self) -> Option<OperationEnd> {
         match self {
-            BootRefused::Differs { .. } => Some(Answer::No),
+            BootRefused::Differs { .. } => Some(OperationEnd::No),
             BootRefused::Unknown(unknown) => unknown.answer(),
             BootRefused::BadArgument(_) => None,
         }
@@ -66,10 +66,14 @@ impl<S: Store> Objects<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Objects<S>, OpenError> {
-        let bucket = settings.open(store, &OBJECTS).await?;
-        Ok(Objects { backends: Table::on(bucket.clone()), collections: Table::on(bucket) })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Objects<S>, OpenError> {
+        Ok(Objects::on(settings.open_slot(store, &OBJECTS).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Objects<S> {
+        Objects { backends: Table::on(slot.clone()), collections: Table::on(slot) }
     }
 
     /// Records the configured store of the files, if none is recorded.
@@ -77,9 +81,9 @@ impl<S: Store> Objects<S> {
     /// # Errors
     /// Why the node must not boot: another store is recorded, the record is unknown, or `own` is empty.
     pub async fn agree_backend(&self, own: &str) -> Result<(), BootRefused> {
-        operation::write(&self.backends.bucket, async {
+        operation::write(&self.backends.slot, async {
             match self.backends.create(&BackendRecord { backend: own.to_owned() }).await? {
-                Create::Exists(row) if row.record.backend != own => {
+                CreateAnswer::Exists(row) if row.record.backend != own => {
                     Err(BootRefused::Differs { recorded: row.record.backend, own: own.to_owned() })
                 }
                 _ => Ok(()),
@@ -93,7 +97,7 @@ impl<S: Store> Objects<S> {
     /// # Errors
     /// An empty node or a report too large, before anything is sent. Unknown.
     pub async fn record_collection(&self, pass: &CollectionRecord) -> Result<(), Error> {
-        operation::write(&self.backends.bucket, self.collections.overwrite(pass)).await
+        operation::write(&self.backends.slot, self.collections.overwrite(pass)).await
     }
 
     /// The result of the last garbage collection on any node. `None` before the first.

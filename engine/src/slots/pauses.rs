@@ -12,9 +12,9 @@ use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
 use coordproto::record::seat_pause::SeatPause;
 
-use super::table::{Change, Table};
+use super::table::{ChangeAnswer, Table};
 use crate::safe_default::SafeDefault;
-use crate::store::{Bucket, Expect, Store, Write, operation};
+use crate::store::{Bucket, ExpectedRevision, Store, WriteContent, operation};
 
 /// A key in the class of the pauses that no handle produces.
 const ALIGNS: &str = "seat_pause.watches.align";
@@ -46,7 +46,7 @@ impl<S: Store> SeatPauses<S> {
     /// # Errors
     /// An invalid handle, before anything is sent. Unknown, also when the record cannot be read.
     pub async fn dispatch(&self, handle: &str) -> Result<Dispatch, Error> {
-        operation::read(&self.bucket, async {
+        operation::read(&self.slot, async {
             Ok(if self.get_rare(handle).await?.is_some() { Dispatch::Defer } else { Dispatch::Deliver })
         })
         .no_if(|dispatch| *dispatch == Dispatch::Defer)
@@ -59,9 +59,11 @@ impl<S: Store> SeatPauses<S> {
     ///
     /// # Errors
     /// Unknown.
+    #[doc(hidden)]
     pub async fn align_watches(&self) -> Result<(), Error> {
-        operation::write(&self.bucket, async {
-            let written = self.bucket.put(&Key::parse(ALIGNS)?, Write::Removal, Expect::Any).await;
+        operation::write(&self.slot, async {
+            let bucket = self.slot.bucket().await?;
+            let written = bucket.put(&Key::parse(ALIGNS)?, WriteContent::Removal, ExpectedRevision::Any).await;
             written.map(drop).map_err(|error| error.during("align watches", ALIGNS))
         })
         .await
@@ -71,9 +73,9 @@ impl<S: Store> SeatPauses<S> {
     ///
     /// # Errors
     /// An invalid handle, before anything is sent. Unknown, also when the current record cannot be read.
-    pub async fn resume(&self, handle: &str, revision: u64) -> Result<Change<SeatPause>, Error> {
-        operation::write(&self.bucket, self.mark_removed("resume", handle, revision))
-            .no_if(|change| !matches!(change, Change::Applied(_)))
+    pub async fn resume(&self, handle: &str, revision: u64) -> Result<ChangeAnswer<SeatPause>, Error> {
+        operation::write(&self.slot, self.mark_removed("resume", handle, revision))
+            .no_if(|change| !matches!(change, ChangeAnswer::Applied(_)))
             .await
     }
 }

@@ -13,16 +13,16 @@
 //! Uses [`table`](super::table). Tests: `tests/src/cases/positions.rs`.
 
 use coordproto::answer::Error;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::record::position::{
-    Admission, Backup, Eviction, Floor, Hold, Maintenance, MaintenanceAck, NodePosition,
+    BackupCoverage, LogHold, LogMaintenance, MaintenanceAck, NodeEviction, NodePosition, PublishAdmission, TrimFloor,
 };
 use coordproto::slot::POSITIONS;
 
-use super::table::{Change, Table};
-use crate::slots::Settings;
-use crate::store::modify::{Begin, Step};
-use crate::store::{OpenError, Store, operation};
+use super::table::{ChangeAnswer, Table};
+use crate::slots::BucketSettings;
+use crate::store::modify::{FirstRequest, ModifyStep};
+use crate::store::{OpenError, SlotBucket, Store, operation};
 
 /// The eight classes, in one bucket. Clones share it.
 #[derive(Clone)]
@@ -30,55 +30,59 @@ pub struct Positions<S: Store> {
     /// How far every node has applied the log, by node and domain. Records stay, because a returning node needs its own.
     pub nodes: Table<S, NodePosition>,
     /// What backups and joining nodes need. A hold ends only when it is deleted.
-    pub holds: Table<S, Hold>,
+    pub holds: Table<S, LogHold>,
     /// What the newest backup of each owner covers.
-    pub backups: Table<S, Backup>,
+    pub backups: Table<S, BackupCoverage>,
     /// The floors that the trim published, by domain.
-    pub floors: Table<S, Floor>,
+    pub floors: Table<S, TrimFloor>,
     /// The open changes of log sizes, at most one for each log. Do not publish to a log after an unknown.
-    pub maintenance: Table<S, Maintenance>,
+    pub maintenance: Table<S, LogMaintenance>,
     /// Which run of each node is admitted to publish.
-    pub admitted: Table<S, Admission>,
+    pub admitted: Table<S, PublishAdmission>,
     /// Which nodes have restarted for which operation. Delete them only for a closed operation: the barrier of an open one
     /// would wait again.
     pub acks: Table<S, MaintenanceAck>,
     /// Nodes that an operator excluded from the trim. A dead node would block the trim, and no clock can prove that a node
     /// is dead.
-    pub evictions: Table<S, Eviction>,
+    pub evictions: Table<S, NodeEviction>,
 }
 
 impl<S: Store> Positions<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Positions<S>, OpenError> {
-        let bucket = settings.open(store, &POSITIONS).await?;
-        Ok(Positions {
-            nodes: Table::on(bucket.clone()),
-            holds: Table::on(bucket.clone()),
-            backups: Table::on(bucket.clone()),
-            floors: Table::on(bucket.clone()),
-            maintenance: Table::on(bucket.clone()),
-            admitted: Table::on(bucket.clone()),
-            acks: Table::on(bucket.clone()),
-            evictions: Table::on(bucket),
-        })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Positions<S>, OpenError> {
+        Ok(Positions::on(settings.open_slot(store, &POSITIONS).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Positions<S> {
+        Positions {
+            nodes: Table::on(slot.clone()),
+            holds: Table::on(slot.clone()),
+            backups: Table::on(slot.clone()),
+            floors: Table::on(slot.clone()),
+            maintenance: Table::on(slot.clone()),
+            admitted: Table::on(slot.clone()),
+            acks: Table::on(slot.clone()),
+            evictions: Table::on(slot),
+        }
     }
 }
 
-impl<S: Store> Table<S, Admission> {
+impl<S: Store> Table<S, PublishAdmission> {
     /// Admits a run of a node in place of any other run. Writes nothing if the run is admitted already.
     ///
     /// # Errors
     /// An empty node or incarnation, or a too long node, before anything is sent. Unknown, also when the current record
     /// cannot be read.
-    pub async fn admit(&self, admission: &Admission) -> Result<(), Error> {
-        operation::write(&self.bucket, async {
+    pub async fn admit(&self, admission: &PublishAdmission) -> Result<(), Error> {
+        operation::write(&self.slot, async {
             admission.check()?;
-            self.modify("admit", &admission.node, Begin::Writing, |current| match current {
-                Some(current) if current.incarnation == admission.incarnation => Step::Keep(()),
-                _ => Step::Put(admission.clone(), ()),
+            self.modify("admit", &admission.node, FirstRequest::Writing, |current| match current {
+                Some(current) if current.incarnation == admission.incarnation => ModifyStep::Keep(()),
+                _ => ModifyStep::Put(admission.clone(), ()),
             })
             .await
         })
@@ -90,9 +94,9 @@ impl<S: Store> Table<S, Admission> {
     ///
     /// # Errors
     /// An empty or too long node, before anything is sent. Unknown, also when the current record cannot be read.
-    pub async fn forget(&self, node: &str, incarnation: &str) -> Result<Change<Admission>, Error> {
-        operation::write(&self.bucket, self.delete_if(node, |admission| admission.incarnation == incarnation))
-            .no_if(|change| !matches!(change, Change::Applied(_)))
+    pub async fn forget(&self, node: &str, incarnation: &str) -> Result<ChangeAnswer<PublishAdmission>, Error> {
+        operation::write(&self.slot, self.delete_if(node, |admission| admission.incarnation == incarnation))
+            .no_if(|change| !matches!(change, ChangeAnswer::Applied(_)))
             .await
     }
 }

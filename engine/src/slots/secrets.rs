@@ -8,9 +8,9 @@
 //!
 //! Uses [`table`](super::table). Tests: `tests/src/cases/secrets.rs`.
 
-use coordproto::record::secret::Secret;
+use coordproto::record::secret::SecretRecord;
 
 use super::table::Table;
 
 /// The secrets of a fleet.
-pub type Secrets<S> = Table<S, Secret>;
+pub type Secrets<S> = Table<S, SecretRecord>;

@@ -7,21 +7,21 @@
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::key::Filter;
-use coordproto::listing::Version;
+use coordproto::key::KeyFilter;
+use coordproto::listing::KeyVersion;
 use coordproto::record::status::{self, StatusRecord};
 use coordproto::slot::STATUS;
 use jiff::Timestamp;
 
-use crate::slots::Settings;
+use crate::slots::BucketSettings;
 use crate::store::listing::LIST_WITHIN;
 use crate::store::remove::overwrite;
-use crate::store::{Bucket, OpenError, ReadConsistency, Store, operation};
+use crate::store::{Bucket, OpenError, ReadConsistency, SlotBucket, Store, operation};
 
 /// The reports of a fleet's nodes. Clones share the bucket.
 #[derive(Clone)]
 pub struct Statuses<S: Store> {
-    bucket: S::Bucket,
+    slot: SlotBucket<S::Bucket>,
 }
 
 /// A node's last report.
@@ -37,7 +37,7 @@ pub struct NodeStatus {
 
 /// The reports of a fleet.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fleet {
+pub struct FleetStatuses {
     /// The newest first. On a tie, sorted by node id.
     pub nodes: Vec<NodeStatus>,
     /// The broker's clock during the listing. Use it to compute a report's age.
@@ -48,9 +48,14 @@ impl<S: Store> Statuses<S> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Statuses<S>, OpenError> {
-        Ok(Statuses { bucket: settings.open(store, &STATUS).await? })
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Statuses<S>, OpenError> {
+        Ok(Statuses::on(settings.open_slot(store, &STATUS).await?))
+    }
+
+    pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Statuses<S> {
+        Statuses { slot }
     }
 
     /// Overwrites a node's report. An error longer than [`status::ERROR_BYTES_MAX`] is cut, and says so.
@@ -58,8 +63,9 @@ impl<S: Store> Statuses<S> {
     /// # Errors
     /// An empty or too long node id, or a record too large, before anything is sent. Unknown.
     pub async fn record_apply(&self, node: &str, report: &StatusRecord) -> Result<(), Error> {
-        operation::write(&self.bucket, async {
-            let written = overwrite(&self.bucket, &status::key(node)?, report.encode()).await;
+        operation::write(&self.slot, async {
+            let bucket = self.slot.bucket().await?;
+            let written = overwrite(bucket, &status::key(node)?, report.encode()).await;
             written.map(drop).map_err(|error| error.during("record_apply", node))
         })
         .await
@@ -69,16 +75,15 @@ impl<S: Store> Statuses<S> {
     ///
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn fleet(&self) -> Result<Fleet, Unknown> {
-        operation::list(&self.bucket, async {
-            self.read().await.map_err(|unknown| unknown.during("fleet", STATUS.name))
-        })
-        .await
+    pub async fn fleet(&self) -> Result<FleetStatuses, Unknown> {
+        operation::list(&self.slot, async { self.read().await.map_err(|unknown| unknown.during("fleet", STATUS.name)) })
+            .await
     }
 
-    async fn read(&self) -> Result<Fleet, Unknown> {
-        let by = self.bucket.env().now() + LIST_WITHIN;
-        let listing = self.bucket.list(&Filter::every(), &ReadConsistency::Leader, by).await?;
+    async fn read(&self) -> Result<FleetStatuses, Unknown> {
+        let bucket = self.slot.bucket().await?;
+        let by = bucket.env().now() + LIST_WITHIN;
+        let listing = bucket.list(&KeyFilter::every(), &ReadConsistency::Leader, by).await?;
         let mut nodes = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
             // Ignore keys that name no node.
@@ -86,18 +91,18 @@ impl<S: Store> Statuses<S> {
             match decode(&version) {
                 Some(Ok((report, reported_at))) => nodes.push(NodeStatus { node, report, reported_at }),
                 Some(Err(cause)) => {
-                    tracing::debug!(bucket = self.bucket.name(), node, %cause, "status_row_left_out");
+                    tracing::debug!(bucket = bucket.name(), node, %cause, "status_row_left_out");
                 }
                 None => {}
             }
         }
         nodes.sort_by(|a, b| b.reported_at.cmp(&a.reported_at).then_with(|| a.node.cmp(&b.node)));
-        Ok(Fleet { nodes, clock: listing.clock })
+        Ok(FleetStatuses { nodes, clock: listing.clock })
     }
 }
 
 /// Decodes a report. `None` for a marker.
-fn decode(version: &Version) -> Option<Result<(StatusRecord, Timestamp), Cause>> {
+fn decode(version: &KeyVersion) -> Option<Result<(StatusRecord, Timestamp), Cause>> {
     let value: &Bytes = version.value.as_ref()?;
     Some(StatusRecord::decode(value).map(|report| (report, version.written)))
 }

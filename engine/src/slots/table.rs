@@ -6,45 +6,46 @@
 //! Uses [`crate::store`]. Tests: those of the slots, in `tests/src/cases`.
 
 use std::marker::PhantomData;
+use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::Key;
-use coordproto::listing::Version;
-use coordproto::record::keyed::Keyed;
+use coordproto::listing::KeyVersion;
+use coordproto::record::keyed::KeyedRecord;
 use jiff::Timestamp;
 
-use crate::slots::Settings;
+use crate::slots::BucketSettings;
 use crate::store::create::create;
-use crate::store::follow::Watcher;
-use crate::store::listing::LIST_WITHIN;
-use crate::store::modify::{Begin, Step, modify};
-pub use crate::store::outcome::{Change, Create, Row};
+pub use crate::store::follow::{RecordWatcher, WatchEvent};
+use crate::store::listing::{LIST_WITHIN, large};
+use crate::store::modify::{FirstRequest, ModifyStep, modify};
+pub use crate::store::outcome::{ChangeAnswer, CreateAnswer, Row};
 use crate::store::remove::{delete_current, delete_if, mark_removed, overwrite, remove, set};
 use crate::store::replace::replace;
-use crate::store::{Bucket, OpenError, ReadConsistency, Store, Write, operation, sealing};
+use crate::store::{Bucket, OpenError, ReadConsistency, SlotBucket, Store, WriteContent, operation, sealing};
 
 /// The records of one kind. Clones share the bucket.
 pub struct Table<S: Store, R> {
-    pub(super) bucket: S::Bucket,
+    pub(super) slot: SlotBucket<S::Bucket>,
     kind: PhantomData<fn() -> R>,
 }
 
 impl<S: Store, R> Clone for Table<S, R> {
     fn clone(&self) -> Self {
-        Table::on(self.bucket.clone())
+        Table::on(self.slot.clone())
     }
 }
 
 /// A record in a listing.
-pub(super) struct Entry<R> {
+pub(super) struct TableEntry<R> {
     pub(super) key: Key,
     /// When the broker stored it.
     pub(super) written: Timestamp,
     pub(super) row: Result<Row<R>, Cause>,
 }
 
-impl<R> Entry<R> {
+impl<R> TableEntry<R> {
     /// The record. The error of an unreadable one names its key, so that an operator can find it.
     pub(super) fn row(self) -> Result<Row<R>, Unknown> {
         self.row.map_err(|cause| Unknown::settled("list", self.key.as_str(), cause))
@@ -52,18 +53,27 @@ impl<R> Entry<R> {
 }
 
 impl<S: Store, R> Table<S, R> {
-    pub(super) fn on(bucket: S::Bucket) -> Table<S, R> {
-        Table { bucket, kind: PhantomData }
+    /// The records of this kind in a bucket.
+    #[doc(hidden)]
+    pub fn on(slot: SlotBucket<S::Bucket>) -> Table<S, R> {
+        Table { slot, kind: PhantomData }
+    }
+
+    /// The bucket, which other tables may share.
+    #[doc(hidden)]
+    pub fn slot_bucket(&self) -> &SlotBucket<S::Bucket> {
+        &self.slot
     }
 }
 
-impl<S: Store, R: Keyed> Table<S, R> {
+impl<S: Store, R: KeyedRecord> Table<S, R> {
     /// Opens the bucket. Creates it if it is missing.
     ///
     /// # Errors
-    /// As [`Settings::open`].
-    pub async fn open(store: &S, settings: &Settings) -> Result<Table<S, R>, OpenError> {
-        Ok(Table::on(settings.open(store, R::SLOT).await?))
+    /// As [`BucketSettings::open`].
+    #[doc(hidden)]
+    pub async fn open(store: &S, settings: &BucketSettings) -> Result<Table<S, R>, OpenError> {
+        Ok(Table::on(settings.open_slot(store, R::SLOT).await?))
     }
 
     /// The record of a name, or `None`.
@@ -71,11 +81,12 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown, also when the record cannot be read.
     pub async fn get(&self, name: R::Name<'_>) -> Result<Option<Row<R>>, Error> {
+        let bucket = self.slot.bucket().await?;
         // Each method moves its name. With a borrowed one, the future is `Send` only if the name is `Sync`.
-        operation::read(&self.bucket, async move {
+        operation::read(&self.slot, async move {
             let key = R::key_of(name)?;
-            let version = self.bucket.get(&key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
-            Ok(Row::live(version).map(|row| self.read("get", &key, row)).transpose()?)
+            let version = bucket.get(&key).await.map_err(|unknown| unknown.during("get", key.as_str()))?;
+            Ok(Row::live(version).map(|row| Self::read(bucket, "get", &key, row)).transpose()?)
         })
         .no_if(Option::is_none)
         .await
@@ -84,9 +95,10 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// As [`Table::get`], for a name that usually has no record.
     pub(super) async fn get_rare(&self, name: R::Name<'_>) -> Result<Option<Row<R>>, Error> {
         let key = R::key_of(name)?;
-        let version = self.bucket.read_rare(&key, self.bucket.deadline()).await;
+        let bucket = self.slot.bucket().await?;
+        let version = bucket.read_rare(&key, bucket.deadline()).await;
         let version = version.map_err(|unknown| unknown.during("get", key.as_str()))?;
-        Ok(Row::live(version).map(|row| self.read("get", &key, row)).transpose()?)
+        Ok(Row::live(version).map(|row| Self::read(bucket, "get", &key, row)).transpose()?)
     }
 
     /// Every record, by name. A record that changed during the listing may show its earlier state.
@@ -95,7 +107,7 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// Unknown, also when one record cannot be read; the error names it. Only a cut-off leader gives a shorter list, for up
     /// to 20 s.
     pub async fn list(&self) -> Result<Vec<Row<R>>, Unknown> {
-        operation::list(&self.bucket, async { Self::rows(self.entries("list").await?.0) }).await
+        operation::list(&self.slot, async { Self::rows(self.entries("list").await?.0) }).await
     }
 
     /// As [`Table::list`], after one write that a quorum acknowledges. Use it to act on the absence of a record.
@@ -103,8 +115,9 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// Unknown, also without a quorum, and when one record cannot be read. Never a shorter list.
     pub async fn list_by_quorum(&self) -> Result<Vec<Row<R>>, Unknown> {
-        operation::list(&self.bucket, async {
-            let barrier = self.bucket.barrier(self.bucket.deadline()).await;
+        operation::list(&self.slot, async {
+            let bucket = self.slot.bucket().await?;
+            let barrier = bucket.barrier(bucket.deadline()).await;
             let barrier =
                 barrier.map_err(|unknown| unknown.during("list", format!("{} {}", R::SLOT.name, R::filter())))?;
             Self::rows(self.certified("list", &ReadConsistency::Quorum(barrier)).await?.0)
@@ -119,8 +132,9 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name. Unknown.
     pub async fn has_room_for(&self, name: R::Name<'_>, most: usize) -> Result<bool, Error> {
-        operation::read(&self.bucket, async move {
-            let state = self.bucket.standing(self.bucket.deadline()).await;
+        let bucket = self.slot.bucket().await?;
+        operation::read(&self.slot, async move {
+            let state = bucket.stream_state(bucket.deadline()).await;
             // The leader's count includes removal markers.
             let held = state.map_err(|unknown| unknown.during("count", R::SLOT.name))?.records;
             Ok(held < most as u64 || self.get(name).await?.is_some() || self.entries("count").await?.0.len() < most)
@@ -129,8 +143,8 @@ impl<S: Store, R: Keyed> Table<S, R> {
         .await
     }
 
-    fn rows(entries: Vec<Entry<R>>) -> Result<Vec<Row<R>>, Unknown> {
-        let mut rows = entries.into_iter().map(Entry::row).collect::<Result<Vec<Row<R>>, Unknown>>()?;
+    fn rows(entries: Vec<TableEntry<R>>) -> Result<Vec<Row<R>>, Unknown> {
+        let mut rows = entries.into_iter().map(TableEntry::row).collect::<Result<Vec<Row<R>>, Unknown>>()?;
         // Escaped keys sort differently from names.
         rows.sort_unstable_by(|a, b| a.record.name().cmp(&b.record.name()));
         Ok(rows)
@@ -140,14 +154,15 @@ impl<S: Store, R: Keyed> Table<S, R> {
     ///
     /// # Errors
     /// An invalid or too large record, before anything is sent. Unknown, also when the existing record cannot be read.
-    pub async fn create(&self, record: &R) -> Result<Create<R>, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn create(&self, record: &R) -> Result<CreateAnswer<R>, Error> {
+        operation::write(&self.slot, async {
             let key = valid(record)?;
-            let created = create(&self.bucket, &key, self.encode(&key, record)?).await;
+            let bucket = self.slot.bucket().await?;
+            let created = create(bucket, &key, Self::encode(bucket, &key, record)?).await;
             let created = created.map_err(|error| error.during("create", key.as_str()))?;
-            Ok(created.decoded(|row| self.read("create", &key, row))?)
+            Ok(created.decoded(|row| Self::read(bucket, "create", &key, row))?)
         })
-        .no_if(|create| matches!(create, Create::Exists(_)))
+        .no_if(|create| matches!(create, CreateAnswer::Exists(_)))
         .await
     }
 
@@ -156,9 +171,10 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid or too large record, before anything is sent. Unknown.
     pub async fn put(&self, record: &R) -> Result<(), Error> {
-        operation::write(&self.bucket, async {
+        operation::write(&self.slot, async {
             let key = valid(record)?;
-            let stored = set(&self.bucket, &key, self.encode(&key, record)?).await;
+            let bucket = self.slot.bucket().await?;
+            let stored = set(bucket, &key, Self::encode(bucket, &key, record)?).await;
             stored.map(drop).map_err(|error| error.during("put", key.as_str()))
         })
         .await
@@ -168,14 +184,16 @@ impl<S: Store, R: Keyed> Table<S, R> {
     ///
     /// # Errors
     /// As [`Table::create`].
-    pub async fn update(&self, record: &R, revision: u64) -> Result<Change<R>, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn update(&self, record: &R, revision: u64) -> Result<ChangeAnswer<R>, Error> {
+        operation::write(&self.slot, async {
             let key = valid(record)?;
-            let changed = replace(&self.bucket, &key, Write::Value(self.encode(&key, record)?), revision).await;
+            let bucket = self.slot.bucket().await?;
+            let changed =
+                replace(bucket, &key, WriteContent::Value(Self::encode(bucket, &key, record)?), revision).await;
             let changed = changed.map_err(|error| error.during("update", key.as_str()))?;
-            Ok(changed.decoded(|row| self.read("update", &key, row))?)
+            Ok(changed.decoded(|row| Self::read(bucket, "update", &key, row))?)
         })
-        .no_if(|change| !matches!(change, Change::Applied(_)))
+        .no_if(|change| !matches!(change, ChangeAnswer::Applied(_)))
         .await
     }
 
@@ -183,17 +201,17 @@ impl<S: Store, R: Keyed> Table<S, R> {
     ///
     /// # Errors
     /// As [`Table::create`].
-    pub async fn upsert(&self, record: &R, revision: u64) -> Result<Change<R>, Error> {
-        operation::write(&self.bucket, async {
+    pub async fn upsert(&self, record: &R, revision: u64) -> Result<ChangeAnswer<R>, Error> {
+        operation::write(&self.slot, async {
             if revision != 0 {
                 return self.update(record, revision).await;
             }
             Ok(match self.create(record).await? {
-                Create::Created(revision) => Change::Applied(revision),
-                Create::Exists(row) => Change::Conflict(row),
+                CreateAnswer::Created(revision) => ChangeAnswer::Applied(revision),
+                CreateAnswer::Exists(row) => ChangeAnswer::Conflict(row),
             })
         })
-        .no_if(|change| !matches!(change, Change::Applied(_)))
+        .no_if(|change| !matches!(change, ChangeAnswer::Applied(_)))
         .await
     }
 
@@ -201,14 +219,15 @@ impl<S: Store, R: Keyed> Table<S, R> {
     ///
     /// # Errors
     /// An invalid name, before anything is sent. Unknown, also when the current record cannot be read.
-    pub async fn delete(&self, name: R::Name<'_>, revision: u64) -> Result<Change<R>, Error> {
-        operation::write(&self.bucket, async move {
+    pub async fn delete(&self, name: R::Name<'_>, revision: u64) -> Result<ChangeAnswer<R>, Error> {
+        let bucket = self.slot.bucket().await?;
+        operation::write(&self.slot, async move {
             let key = R::key_of(name)?;
-            let deleted = remove(&self.bucket, &key, revision).await;
+            let deleted = remove(bucket, &key, revision).await;
             let deleted = deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?;
-            Ok(deleted.decoded(|row| self.read("delete", &key, row))?)
+            Ok(deleted.decoded(|row| Self::read(bucket, "delete", &key, row))?)
         })
-        .no_if(|change| !matches!(change, Change::Applied(_)))
+        .no_if(|change| !matches!(change, ChangeAnswer::Applied(_)))
         .await
     }
 
@@ -217,9 +236,10 @@ impl<S: Store, R: Keyed> Table<S, R> {
     /// # Errors
     /// An invalid name, before anything is sent. Unknown.
     pub async fn delete_current(&self, name: R::Name<'_>) -> Result<bool, Error> {
-        operation::write(&self.bucket, async move {
+        let bucket = self.slot.bucket().await?;
+        operation::write(&self.slot, async move {
             let key = R::key_of(name)?;
-            let deleted = delete_current(&self.bucket, &key).await;
+            let deleted = delete_current(bucket, &key).await;
             Ok(deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?)
         })
         .no_if(|is_done| !is_done)
@@ -228,18 +248,23 @@ impl<S: Store, R: Keyed> Table<S, R> {
 
     /// Watches the records, starting with a listing that a quorum certifies. An unreadable record interrupts the watch until
     /// it is fixed.
-    pub fn watch(&self) -> Watcher<S::Bucket, Row<R>> {
-        Watcher::by_quorum(self.bucket.clone(), R::filter(), |key, revision, value| {
+    pub fn watch(&self) -> RecordWatcher<S::Bucket, Row<R>> {
+        RecordWatcher::by_quorum(self.slot.clone(), R::filter(), |key, revision, value| {
             Ok(Row { record: R::decode(key, value)?, revision })
         })
     }
 
-    /// Deletes the current record if it `matches`. Otherwise returns it as [`Change::Conflict`].
-    pub(super) async fn delete_if(&self, name: R::Name<'_>, matches: impl Fn(&R) -> bool) -> Result<Change<R>, Error> {
+    /// Deletes the current record if it `matches`. Otherwise returns it as [`ChangeAnswer::Conflict`].
+    pub(super) async fn delete_if(
+        &self,
+        name: R::Name<'_>,
+        matches: impl Fn(&R) -> bool,
+    ) -> Result<ChangeAnswer<R>, Error> {
         let key = R::key_of(name)?;
-        let deleted = delete_if(&self.bucket, &key, |value| Ok(matches(&self.decode(&key, value)?))).await;
+        let bucket = self.slot.bucket().await?;
+        let deleted = delete_if(bucket, &key, |value| Ok(matches(&Self::decode(bucket, &key, value)?))).await;
         let deleted = deleted.map_err(|unknown| unknown.during("delete", key.as_str()))?;
-        Ok(deleted.decoded(|row| self.read("delete", &key, row))?)
+        Ok(deleted.decoded(|row| Self::read(bucket, "delete", &key, row))?)
     }
 
     /// As [`Table::delete`], in one request. The removal marker stays until the sweep.
@@ -248,17 +273,20 @@ impl<S: Store, R: Keyed> Table<S, R> {
         op: &'static str,
         name: R::Name<'_>,
         revision: u64,
-    ) -> Result<Change<R>, Error> {
+    ) -> Result<ChangeAnswer<R>, Error> {
         let key = R::key_of(name)?;
-        let removed = mark_removed(&self.bucket, &key, revision).await;
+        let bucket = self.slot.bucket().await?;
+        let removed = mark_removed(bucket, &key, revision).await;
         let removed = removed.map_err(|unknown| unknown.during(op, key.as_str()))?;
-        Ok(removed.decoded(|row| self.read(op, &key, row))?)
+        Ok(removed.decoded(|row| Self::read(bucket, op, &key, row))?)
     }
 
     /// Writes a record without a condition, in one request. Only for a record with one writer.
-    pub(super) async fn overwrite(&self, record: &R) -> Result<(), Error> {
+    #[doc(hidden)]
+    pub async fn overwrite(&self, record: &R) -> Result<(), Error> {
         let key = valid(record)?;
-        let written = overwrite(&self.bucket, &key, self.encode(&key, record)?).await;
+        let bucket = self.slot.bucket().await?;
+        let written = overwrite(bucket, &key, Self::encode(bucket, &key, record)?).await;
         written.map(drop).map_err(|error| error.during("put", key.as_str()))
     }
 
@@ -267,58 +295,110 @@ impl<S: Store, R: Keyed> Table<S, R> {
         &self,
         op: &'static str,
         name: R::Name<'_>,
-        begin: Begin,
-        mut decide: impl FnMut(Option<R>) -> Step<T, R>,
+        begin: FirstRequest,
+        mut decide: impl FnMut(Option<R>) -> ModifyStep<T, R>,
     ) -> Result<T, Error> {
         let key = R::key_of(name)?;
+        let bucket = self.slot.bucket().await?;
         let decide = |value: Option<&Bytes>| {
-            Ok(match decide(value.map(|value| self.decode(&key, value)).transpose()?) {
-                Step::Put(record, answer) => {
-                    Step::Put(Write::Value(self.encode(&key, &record).map_err(|unknown| unknown.cause)?), answer)
-                }
-                Step::Keep(answer) => Step::Keep(answer),
+            Ok(match decide(value.map(|value| Self::decode(bucket, &key, value)).transpose()?) {
+                ModifyStep::Put(record, answer) => ModifyStep::Put(
+                    WriteContent::Value(Self::encode(bucket, &key, &record).map_err(|unknown| unknown.cause)?),
+                    answer,
+                ),
+                ModifyStep::Keep(answer) => ModifyStep::Keep(answer),
             })
         };
-        modify(&self.bucket, &key, begin, (op, key.as_str()), decide).await
+        modify(bucket, &key, begin, (op, key.as_str()), decide).await
+    }
+
+    /// The records that have not changed for `unchanged_for`, by the broker's clock. From 2,000 records on, some may have changed since.
+    ///
+    /// # Errors
+    /// As [`Table::list`].
+    pub async fn list_unchanged(&self, unchanged_for: Duration) -> Result<Vec<Row<R>>, Unknown> {
+        operation::list(&self.slot, async {
+            let (mut entries, clock) = Box::pin(self.entries_older_than(unchanged_for)).await?;
+            entries.retain(|entry| large::has_age(entry.written, unchanged_for, clock));
+            entries.into_iter().map(TableEntry::row).collect()
+        })
+        .await
+    }
+
+    /// As [`Table::entries`]. It may leave out the records below this age.
+    pub(super) async fn entries_older_than(&self, age: Duration) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
+        let bucket = self.slot.bucket().await?;
+        let Some(head) = large::head_if(bucket, large::has_pages).await? else { return self.entries_once().await };
+        let filter = R::filter();
+        let mut entries = Vec::new();
+        let take = |key: Key, version| {
+            if filter.selects(key.as_str()) {
+                entries.extend(Self::entry(bucket, key, version));
+            }
+        };
+        let scanned = large::scan_old(bucket, 0, age, &head, take).await;
+        if large::needs_listing(bucket, &scanned) {
+            drop(entries);
+            return self.entries_once().await;
+        }
+        scanned.map(|()| (entries, head.stream.clock))
+    }
+
+    /// Lists for the maintenance. A mirror would hold every record until the next pass, which finds it too old.
+    pub(super) async fn entries_once(&self) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
+        let listed = self.entries("list").await;
+        let bucket = self.slot.bucket().await?;
+        bucket.notes().release_mirror(&R::filter());
+        listed
     }
 
     /// Every record, also unreadable ones, and the broker's clock at an instant during the listing.
-    pub(super) async fn entries(&self, op: &'static str) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
+    pub(super) async fn entries(&self, op: &'static str) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
         self.certified(op, &ReadConsistency::Leader).await
     }
 
-    async fn certified(&self, op: &'static str, how: &ReadConsistency) -> Result<(Vec<Entry<R>>, Timestamp), Unknown> {
+    async fn certified(
+        &self,
+        op: &'static str,
+        how: &ReadConsistency,
+    ) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
         let filter = R::filter();
-        let by = self.bucket.env().now() + LIST_WITHIN;
-        let listing = self.bucket.list(&filter, how, by).await;
+        let bucket = self.slot.bucket().await?;
+        let by = bucket.env().now() + LIST_WITHIN;
+        let listing = bucket.list(&filter, how, by).await;
         let listing = listing.map_err(|unknown| unknown.during(op, format!("{} {filter}", R::SLOT.name)))?;
-        Ok((listing.entries.into_iter().filter_map(|(key, version)| self.entry(key, version)).collect(), listing.clock))
+        Ok((
+            listing.entries.into_iter().filter_map(|(key, version)| Self::entry(bucket, key, version)).collect(),
+            listing.clock,
+        ))
     }
 
     /// `None` for a removal marker, and for a key of another kind.
-    pub(super) fn entry(&self, key: Key, version: Version) -> Option<Entry<R>> {
+    pub(super) fn entry(bucket: &S::Bucket, key: Key, version: KeyVersion) -> Option<TableEntry<R>> {
         let written = version.written;
         let row = Row::live(Some(version)).filter(|_| R::is_key(&key))?;
-        let row = self.decode(&key, &row.record).map(|record| Row { record, revision: row.revision });
-        Some(Entry { key, written, row })
+        let row = Self::decode(bucket, &key, &row.record).map(|record| Row { record, revision: row.revision });
+        Some(TableEntry { key, written, row })
     }
 
-    fn encode(&self, key: &Key, record: &R) -> Result<Bytes, Unknown> {
-        if R::IS_SEALED { sealing::seal(&self.bucket, key, record.encode()) } else { Ok(record.encode()) }
+    fn encode(bucket: &S::Bucket, key: &Key, record: &R) -> Result<Bytes, Unknown> {
+        if R::IS_SEALED { sealing::seal(bucket, key, record.encode()) } else { Ok(record.encode()) }
     }
 
-    fn decode(&self, key: &Key, value: &Bytes) -> Result<R, Cause> {
-        if R::IS_SEALED { R::decode(key, &sealing::open(&self.bucket, key, value)?) } else { R::decode(key, value) }
+    fn decode(bucket: &S::Bucket, key: &Key, value: &Bytes) -> Result<R, Cause> {
+        if R::IS_SEALED { R::decode(key, &sealing::open(bucket, key, value)?) } else { R::decode(key, value) }
     }
 
-    pub(super) fn read(&self, op: &'static str, key: &Key, row: Row) -> Result<Row<R>, Unknown> {
-        let record = self.decode(key, &row.record).map_err(|cause| Unknown::settled(op, key.as_str(), cause))?;
+    #[doc(hidden)]
+    pub fn read(bucket: &S::Bucket, op: &'static str, key: &Key, row: Row) -> Result<Row<R>, Unknown> {
+        let record =
+            Self::decode(bucket, key, &row.record).map_err(|cause| Unknown::settled(op, key.as_str(), cause))?;
         Ok(Row { record, revision: row.revision })
     }
 }
 
 /// The key of a valid record.
-fn valid<R: Keyed>(record: &R) -> Result<Key, Error> {
+fn valid<R: KeyedRecord>(record: &R) -> Result<Key, Error> {
     record.check()?;
     Ok(record.key()?)
 }

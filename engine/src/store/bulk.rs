@@ -3,14 +3,13 @@
 //! Uses the page cursor of [`listing`](super::listing). Proof: `docs/internals/cluster.md`. Tests: in this file, and `engine/node/tests/node/backup.rs`.
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::backup::Cursor;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::Version;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{KeyVersion, PageCursor};
 use futures_util::future::join_all;
 use tokio::task::coop::unconstrained;
 
 use super::listing::cursor::{RecordPage, next_page};
-use super::{Bucket, Expect, Put, Write};
+use super::{Bucket, ExpectedRevision, PutAnswer, WriteContent};
 use crate::env::Instant;
 
 /// The next records of a bucket in the order of revisions, removal markers included, and the cursor of the next page.
@@ -20,7 +19,10 @@ use crate::env::Instant;
 ///
 /// # Errors
 /// Unknown, also without a quorum. The same cursor may be used again.
-pub async fn page<B: Bucket>(bucket: &B, mut cursor: Cursor) -> Result<(Vec<(Key, Version)>, Option<Cursor>), Unknown> {
+pub async fn page<B: Bucket>(
+    bucket: &B,
+    mut cursor: PageCursor,
+) -> Result<(Vec<(Key, KeyVersion)>, Option<PageCursor>), Unknown> {
     let RecordPage { entries, is_last } = next_page(bucket, &mut cursor).await?;
     Ok((entries, (!is_last).then_some(cursor)))
 }
@@ -29,7 +31,7 @@ pub async fn page<B: Bucket>(bucket: &B, mut cursor: Cursor) -> Result<(Vec<(Key
 ///
 /// # Errors
 /// A value too large. Unknown: write all of them again, which restores their order.
-pub async fn fill<B: Bucket>(bucket: &B, records: &[(Key, Write)], until: Instant) -> Result<(), Error> {
+pub async fn fill<B: Bucket>(bucket: &B, records: &[(Key, WriteContent)], until: Instant) -> Result<(), Error> {
     let mut stored = 0;
     while stored < records.len() {
         stored += fill_front(bucket, &records[stored..], until).await?;
@@ -42,20 +44,24 @@ pub async fn fill<B: Bucket>(bucket: &B, records: &[(Key, Write)], until: Instan
 ///
 /// # Errors
 /// As [`fill`].
-pub async fn fill_front<B: Bucket>(bucket: &B, records: &[(Key, Write)], until: Instant) -> Result<usize, Error> {
+pub async fn fill_front<B: Bucket>(
+    bucket: &B,
+    records: &[(Key, WriteContent)],
+    until: Instant,
+) -> Result<usize, Error> {
     // Tokio would suspend the writes beyond the task's budget, and resume them in another order.
     let sent = unconstrained(join_all(records.iter().map(|(key, write)| put(bucket, key, write, until)))).await;
     let revisions = sent.into_iter().collect::<Result<Vec<u64>, Error>>()?;
     Ok(revisions.chunk_by(|earlier, later| earlier < later).next().map_or(0, <[u64]>::len))
 }
 
-async fn put<B: Bucket>(bucket: &B, key: &Key, write: &Write, until: Instant) -> Result<u64, Error> {
+async fn put<B: Bucket>(bucket: &B, key: &Key, write: &WriteContent, until: Instant) -> Result<u64, Error> {
     if bucket.env().now() > until {
         return Err(Unknown::settled("fill", bucket.name(), Cause::Timeout).into());
     }
-    match bucket.put(key, write.clone(), Expect::Any).await? {
-        Put::Stored(revision) => Ok(revision),
-        Put::Conflict(_) => unreachable!("it has no condition"),
+    match bucket.put(key, write.clone(), ExpectedRevision::Any).await? {
+        PutAnswer::Stored(revision) => Ok(revision),
+        PutAnswer::Conflict(_) => unreachable!("it has no condition"),
     }
 }
 
@@ -78,7 +84,7 @@ pub async fn end<B: Bucket>(bucket: &B, until: Instant) -> Result<u64, Unknown> 
 /// Unknown, also when the broker has not moved the sequence. A late copy of the purge spares later records.
 pub async fn empty<B: Bucket>(bucket: &B, floor: u64, until: Instant) -> Result<(), Unknown> {
     let through = end(bucket, until).await?.max(floor);
-    bucket.purge_all(&Filter::every(), through).await?;
+    bucket.purge_all(&KeyFilter::every(), through).await?;
     let next = bucket.barrier(bucket.deadline()).await?.revision;
     if next <= through {
         return Err(Unknown::settled("lift", bucket.name(), Cause::Stale { answered: next, known: through }));
@@ -92,36 +98,36 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use coordproto::slot::{INBOX, Retention};
+    use coordproto::slot::{INBOX, RetentionSettings};
 
     use super::*;
     use crate::env::Env;
-    use crate::slots::Settings;
-    use crate::store::faulty::{Fault, Verb};
+    use crate::slots::BucketSettings;
+    use crate::store::faulty::{BucketVerb, Fault};
     use crate::store::listing::cursor::PAGE_RECORDS;
-    use crate::store::memory::{Memory, MemoryBucket};
-    use crate::store::scripted::Scripted;
+    use crate::store::memory::{MemoryBucket, MemoryStore};
+    use crate::store::scripted::ScriptedBucket;
 
     async fn filled(records: usize) -> MemoryBucket {
-        let settings = Settings { prefix: "t".into(), replicas: 1, retention: Retention::default() };
-        let bucket = settings.open(&Memory::new(Env::seeded(1)), &INBOX).await.unwrap();
+        let settings = BucketSettings { prefix: "t".into(), replicas: 1, retention: RetentionSettings::default() };
+        let bucket = settings.open(&MemoryStore::new(Env::seeded(1)), &INBOX).await.unwrap();
         let records: Vec<_> = (0..records).map(|number| record(number, "old")).collect();
         fill(&bucket, &records, bucket.deadline()).await.unwrap();
         bucket
     }
 
-    fn record(number: usize, value: &'static str) -> (Key, Write) {
-        (Key::parse(&format!("k{number}")).unwrap(), Write::Value(value.into()))
+    fn record(number: usize, value: &'static str) -> (Key, WriteContent) {
+        (Key::parse(&format!("k{number}")).unwrap(), WriteContent::Value(value.into()))
     }
 
     #[tokio::test(start_paused = true)]
     async fn copy_has_keys_that_are_rewritten_ahead_of_it_and_behind_it() {
         let bucket = filled(2500).await;
-        let (first, mut next) = page(&bucket, Cursor::default()).await.unwrap();
+        let (first, mut next) = page(&bucket, PageCursor::default()).await.unwrap();
         assert_eq!(first.len(), PAGE_RECORDS);
-        let changes = [record(5, "new"), record(2000, "new"), (record(6, "").0, Write::Removal)];
+        let changes = [record(5, "new"), record(2000, "new"), (record(6, "").0, WriteContent::Removal)];
         fill(&bucket, &changes, bucket.deadline()).await.unwrap();
-        let mut copy: BTreeMap<Key, Version> = first.into_iter().collect();
+        let mut copy: BTreeMap<Key, KeyVersion> = first.into_iter().collect();
         while let Some(cursor) = next {
             let entries;
             (entries, next) = page(&bucket, cursor).await.unwrap();
@@ -136,31 +142,31 @@ mod tests {
     async fn copy_beside_a_busy_key_follows_its_writes_or_is_unknown() {
         const STEP: Duration = Duration::from_millis(1);
         for (scan, keeps_up) in [(Fault::None, true), (Fault::Slow(STEP * 10), false)] {
-            let b = Scripted::new().await;
-            b.befalls(Verb::Drain, [Fault::Delay(STEP * 10); 2]);
+            let b = ScriptedBucket::new().await;
+            b.befalls(BucketVerb::Drain, [Fault::Delay(STEP * 10); 2]);
             if !keeps_up {
-                b.befalls(Verb::Put, [Fault::Delay(STEP * 10); 1000]);
+                b.befalls(BucketVerb::Put, [Fault::Delay(STEP * 10); 1000]);
             }
-            b.befalls(Verb::KeyScan, [scan]);
+            b.befalls(BucketVerb::KeyScan, [scan]);
             let rewrites = async {
                 for _ in 0..60_000 {
-                    b.put(Write::Removal).await;
+                    b.put(WriteContent::Removal).await;
                     b.raw.env().sleep(STEP).await;
                 }
             };
             let copied = tokio::select! {
-                copied = page(&b.faulty, Cursor::default()) => copied,
+                copied = page(&b.faulty, PageCursor::default()) => copied,
                 () = rewrites => panic!("the copy has no deadline"),
             };
             let ended = copied.map(|(_, next)| next.is_none()).map_err(|unknown| unknown.cause);
             assert_eq!(ended, if keeps_up { Ok(true) } else { Err(Cause::Timeout) });
-            assert!(b.calls.lock().contains(&Verb::KeyScan));
+            assert!(b.calls.lock().contains(&BucketVerb::KeyScan));
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn copy_with_fewer_records_than_the_leader_is_unknown() {
-        let mut skipped = Cursor::default();
+        let mut skipped = PageCursor::default();
         skipped.after = 1;
         let unknown = page(&filled(3).await, skipped).await.unwrap_err();
         assert!(unknown.to_string().contains("the leader has 4"), "{unknown}");
@@ -170,7 +176,7 @@ mod tests {
     async fn emptied_bucket_goes_on_above_the_floor() {
         let bucket = filled(3).await;
         empty(&bucket, 1 << 50, bucket.deadline()).await.unwrap();
-        assert_eq!(page(&bucket, Cursor::default()).await.unwrap(), (Vec::new(), None));
+        assert_eq!(page(&bucket, PageCursor::default()).await.unwrap(), (Vec::new(), None));
         assert!(bucket.barrier(bucket.deadline()).await.unwrap().revision > 1 << 50);
     }
 }

@@ -8,14 +8,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Error, Unknown};
-use coordproto::api::ages::Ages;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{FullScan, KeyIndex, KeyVersion, StreamHead, StreamState, StreamTail};
 use coordproto::record::token_base::TermState;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
-use super::{Asked, Bucket, BucketSpec, Condition, Copy, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write};
+use super::{
+    BatchRead, Bucket, BucketNotes, BucketSpec, IncomingRequest, KeyScan, NewestVersion, OpenError, ScanValues,
+    SendReply, Store, WriteCondition, WriteContent,
+};
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
@@ -23,7 +26,7 @@ use crate::jetstream::Jetstream;
 
 /// Requests by verb.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Calls {
+pub struct RequestCounts {
     /// Reads of one key.
     pub read: u64,
     /// Writes.
@@ -44,7 +47,7 @@ pub struct Calls {
     pub asked: u64,
 }
 
-impl Calls {
+impl RequestCounts {
     /// All verbs together.
     pub fn total(self) -> u64 {
         self.read + self.put + self.purge + self.index + self.pass + self.copy + self.drain + self.standing + self.asked
@@ -52,7 +55,7 @@ impl Calls {
 }
 
 #[derive(Default)]
-struct Counters {
+struct RequestCounters {
     read: AtomicU64,
     put: AtomicU64,
     purge: AtomicU64,
@@ -66,28 +69,28 @@ struct Counters {
     records: AssertUnwindSafe<Mutex<HashMap<String, u64>>>,
 }
 
-impl Counters {
+impl RequestCounters {
     fn records(&self, key: &str, count: u64) {
         let class = key.split('.').next().unwrap_or_default();
         *self.records.lock().entry(class.to_owned()).or_default() += count;
     }
 
-    fn entries(&self, entries: &[(Key, Version)]) {
+    fn entries(&self, entries: &[(Key, KeyVersion)]) {
         entries.iter().for_each(|(key, _)| self.records(key.as_str(), 1));
     }
 }
 
 /// Counts the calls to a store and to every bucket opened through it.
 #[derive(Clone)]
-pub struct Counting<T> {
+pub struct CountingStore<T> {
     below: T,
-    counters: Arc<Counters>,
+    counters: Arc<RequestCounters>,
 }
 
-impl<S: Store> Counting<S> {
+impl<S: Store> CountingStore<S> {
     /// Counts the requests to `store`.
-    pub fn new(store: S) -> Counting<S> {
-        Counting { below: store, counters: Arc::default() }
+    pub fn new(store: S) -> CountingStore<S> {
+        CountingStore { below: store, counters: Arc::default() }
     }
 
     /// How many records of a class were asked for or delivered since the last call. A name in an index counts as a record.
@@ -96,10 +99,10 @@ impl<S: Store> Counting<S> {
     }
 
     /// The requests since the last call.
-    pub fn take(&self) -> Calls {
+    pub fn take(&self) -> RequestCounts {
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
         let c = &self.counters;
-        Calls {
+        RequestCounts {
             read: take(&c.read),
             put: take(&c.put),
             purge: take(&c.purge),
@@ -113,8 +116,8 @@ impl<S: Store> Counting<S> {
     }
 }
 
-impl<S: Store> Store for Counting<S> {
-    type Bucket = Counting<S::Bucket>;
+impl<S: Store> Store for CountingStore<S> {
+    type Bucket = CountingStore<S::Bucket>;
 
     fn broadcast(&self) -> Broadcast {
         self.below.broadcast()
@@ -128,12 +131,12 @@ impl<S: Store> Store for Counting<S> {
         self.below.connection()
     }
 
-    async fn open(&self, spec: &BucketSpec) -> Result<Counting<S::Bucket>, OpenError> {
-        Ok(Counting { below: self.below.open(spec).await?, counters: self.counters.clone() })
+    async fn open(&self, spec: &BucketSpec) -> Result<CountingStore<S::Bucket>, OpenError> {
+        Ok(CountingStore { below: self.below.open(spec).await?, counters: self.counters.clone() })
     }
 }
 
-impl<B: Bucket> Bucket for Counting<B> {
+impl<B: Bucket> Bucket for CountingStore<B> {
     type KeyScan = B::KeyScan;
 
     fn name(&self) -> &str {
@@ -160,7 +163,7 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.deadline()
     }
 
-    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
+    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
         self.counters.read.fetch_add(1, Ordering::Relaxed);
         self.counters.records(key.as_str(), 1);
         self.below.last(key, at_least, by).await
@@ -172,7 +175,13 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.revision(key, by).await
     }
 
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        key: &Key,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
+        by: Instant,
+    ) -> Result<SendReply, Error> {
         self.counters.put.fetch_add(1, Ordering::Relaxed);
         self.below.send(key, write, condition, by).await
     }
@@ -182,21 +191,21 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.purge(key, through).await
     }
 
-    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+    async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
         self.counters.purge.fetch_add(1, Ordering::Relaxed);
         self.below.purge_all(filter, through).await
     }
 
-    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+    async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
         self.below.raise_age(ages).await
     }
 
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.counters.index.fetch_add(1, Ordering::Relaxed);
         self.below.index(filter, by).await.inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))
     }
 
-    async fn paged_index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn paged_index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.counters.index.fetch_add(1, Ordering::Relaxed);
         self.below
             .paged_index(filter, by)
@@ -204,10 +213,10 @@ impl<B: Bucket> Bucket for Counting<B> {
             .inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))
     }
 
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<B::KeyScan, Unknown> {
+    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<B::KeyScan, Unknown> {
         self.counters.pass.fetch_add(1, Ordering::Relaxed);
         self.below
-            .pass(filter, values, by)
+            .scan_keys(filter, values, by)
             .await
             .inspect(|scan| self.counters.records(filter.as_str(), scan.to_deliver()))
     }
@@ -217,20 +226,20 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.scan_after(after, by).await.inspect(|scan| self.counters.records(">", scan.to_deliver()))
     }
 
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
+    async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
         names.iter().for_each(|name| self.counters.records(name, 1));
-        self.below.copy(names, by).await
+        self.below.read_batch(names, by).await
     }
 
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
+    async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
         self.counters.drain.fetch_add(1, Ordering::Relaxed);
-        self.below.drain(by).await.inspect(|scan| self.counters.entries(&scan.entries))
+        self.below.scan_all(by).await.inspect(|scan| self.counters.entries(&scan.entries))
     }
 
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
+    async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
-        self.below.standing(by).await
+        self.below.stream_state(by).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
@@ -242,25 +251,25 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.reads_by_sequence()
     }
 
-    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+    async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
         self.below.head(by).await
     }
 
-    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
         self.below.tail(filter, after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
     }
 
-    async fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) {
-        let mut counted = |page: Tail| {
+    async fn first_pages(&self, take: &mut (dyn FnMut(StreamTail) + Send), by: Instant) {
+        let mut counted = |page: StreamTail| {
             self.counters.entries(&page.entries);
             take(page);
         };
         self.below.first_pages(&mut counted, by).await;
     }
 
-    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
         self.below.page_after(after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
     }
@@ -270,7 +279,7 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.ask(name, message, by).await
     }
 
-    async fn serve(&self, name: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
+    async fn serve(&self, name: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
         self.below.serve(name).await
     }
 
@@ -278,7 +287,7 @@ impl<B: Bucket> Bucket for Counting<B> {
         self.below.may_be_lost(revision)
     }
 
-    fn notes(&self) -> &Notes {
+    fn notes(&self) -> &BucketNotes {
         self.below.notes()
     }
 }

@@ -1,6 +1,6 @@
 //! Creates a record: stores a value under a key without one, or returns the existing value.
 //!
-//! A removal marker counts as no value. Of several concurrent creates, exactly one returns [`Create::Created`].
+//! A removal marker counts as no value. Of several concurrent creates, exactly one returns [`CreateAnswer::Created`].
 //!
 //! Uses [`modify`](super::modify). Tests: in this file.
 
@@ -8,25 +8,25 @@ use bytes::Bytes;
 use coordproto::answer::Error;
 use coordproto::key::Key;
 
-use super::modify::{Begin, Step, change};
-use super::outcome::{Create, Row};
-use super::{Bucket, Write};
+use super::modify::{FirstRequest, ModifyStep, change};
+use super::outcome::{CreateAnswer, Row};
+use super::{Bucket, WriteContent};
 
 /// Stores `value` under `key` unless it has a value. This takes one request for a new key, and three over a removal marker.
 ///
 /// # Errors
 /// A value too large, or unknown.
-pub async fn create<B: Bucket>(bucket: &B, key: &Key, value: Bytes) -> Result<Create, Error> {
-    let created = change(bucket, key, Begin::Writing, None, |current| {
+pub async fn create<B: Bucket>(bucket: &B, key: &Key, value: Bytes) -> Result<CreateAnswer, Error> {
+    let created = change(bucket, key, FirstRequest::Writing, None, |current| {
         Ok(match current.and_then(|version| version.value.as_ref()) {
-            Some(value) => Step::Keep(Some(value.clone())),
-            None => Step::Put(Write::Value(value.clone()), None),
+            Some(value) => ModifyStep::Keep(Some(value.clone())),
+            None => ModifyStep::Put(WriteContent::Value(value.clone()), None),
         })
     });
     let (existing, after) =
         created.await.map_err(|error| error.during("create", format!("{} {key}", bucket.name())))?;
     let revision = after.revision();
-    Ok(existing.map_or(Create::Created(revision), |record| Create::Exists(Row { record, revision })))
+    Ok(existing.map_or(CreateAnswer::Created(revision), |record| CreateAnswer::Exists(Row { record, revision })))
 }
 
 #[cfg(test)]
@@ -35,50 +35,50 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::super::VALUE_BYTES_MAX;
-    use super::super::faulty::{Fault, Verb};
-    use super::super::scripted::{Scripted, unknown};
+    use super::super::faulty::{BucketVerb, Fault};
+    use super::super::scripted::{ScriptedBucket, unknown};
     use super::*;
 
-    async fn create_as(b: &Scripted, value: &'static str) -> Result<Create, Error> {
+    async fn create_as(b: &ScriptedBucket, value: &'static str) -> Result<CreateAnswer, Error> {
         create(&b.faulty, &b.key, Bytes::from_static(value.as_bytes())).await
     }
 
     #[tokio::test]
     async fn create_writes_where_nothing_stands_and_over_a_marker() {
-        let b = Scripted::new().await;
-        let Create::Created(first) = create_as(&b, "1").await.unwrap() else { panic!("it is free") };
-        let stands = Create::Exists(Row { record: "1".into(), revision: first });
+        let b = ScriptedBucket::new().await;
+        let CreateAnswer::Created(first) = create_as(&b, "1").await.unwrap() else { panic!("it is free") };
+        let stands = CreateAnswer::Exists(Row { record: "1".into(), revision: first });
         assert_eq!(create_as(&b, "2").await.unwrap(), stands);
-        let marker = b.put(Write::Removal).await;
-        assert_eq!(create_as(&b, "3").await.unwrap(), Create::Created(marker + 1));
+        let marker = b.put(WriteContent::Removal).await;
+        assert_eq!(create_as(&b, "3").await.unwrap(), CreateAnswer::Created(marker + 1));
         b.raw.purge(&b.key, marker + 1).await.unwrap();
-        assert_eq!(create_as(&b, "4").await.unwrap(), Create::Created(marker + 2));
+        assert_eq!(create_as(&b, "4").await.unwrap(), CreateAnswer::Created(marker + 2));
     }
 
     #[tokio::test(start_paused = true)]
     async fn many_creates_over_a_marker_have_one_winner() {
-        let b = Scripted::new().await;
-        b.put(Write::Removal).await;
+        let b = ScriptedBucket::new().await;
+        b.put(WriteContent::Removal).await;
         let told = join_all((0..16).map(|_| create_as(&b, "x"))).await;
-        let created = told.iter().filter(|told| matches!(told, Ok(Create::Created(_)))).count();
+        let created = told.iter().filter(|told| matches!(told, Ok(CreateAnswer::Created(_)))).count();
         assert_eq!(created, 1, "{told:?}");
         assert!(told.iter().all(Result::is_ok), "{told:?}");
     }
 
     #[tokio::test]
     async fn create_without_an_answer_is_unknown() {
-        let b = Scripted::new().await;
-        b.befalls(Verb::Put, [Fault::DropReply]);
+        let b = ScriptedBucket::new().await;
+        b.befalls(BucketVerb::Put, [Fault::DropReply]);
         let lost = unknown(create_as(&b, "1").await);
         assert_eq!((lost.op, &*lost.resource, lost.landing), ("create", "b k", Landing::InFlight));
         assert_eq!(b.stands().await.as_deref(), Some(&b"1"[..]));
-        b.befalls(Verb::Read, [Fault::DropRequest]);
+        b.befalls(BucketVerb::Read, [Fault::DropRequest]);
         assert_eq!(unknown(create_as(&b, "2").await).landing, Landing::InFlight, "it may have met its own write");
     }
 
     #[tokio::test]
     async fn create_too_large_is_refused() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         let refused = create(&b.faulty, &b.key, Bytes::from(vec![0; VALUE_BYTES_MAX + 1])).await.unwrap_err();
         assert!(matches!(refused, Error::BadArgument(_)), "{refused}");
     }

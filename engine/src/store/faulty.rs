@@ -11,16 +11,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
-use coordproto::api::ages::Ages;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, StreamState, Tail};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{FullScan, KeyIndex, StreamHead, StreamState, StreamTail};
 use coordproto::record::token_base::TermState;
 use futures_util::stream::BoxStream;
 use parking_lot::Mutex;
 
 use super::{
-    Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, Refusal, Sent, Store, Values, Write,
-    check_value,
+    BatchRead, Bucket, BucketNotes, BucketSpec, IncomingRequest, NewestVersion, OpenError, ScanValues, SendReply,
+    Store, WriteCondition, WriteContent, WriteRefusal, check_value,
 };
 use crate::broadcast::{Broadcast, LosesMessage};
 use crate::bursts::Bursts;
@@ -76,7 +76,7 @@ pub enum Fault {
 /// The verbs of a bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the verbs are documented where they are")]
-pub enum Verb {
+pub enum BucketVerb {
     Read,
     Put,
     Purge,
@@ -93,11 +93,11 @@ pub enum Verb {
 
 /// A call that may go wrong.
 #[derive(Clone, Copy, Debug)]
-pub struct Call<'a> {
+pub struct BucketCall<'a> {
     /// The bucket's name.
     pub bucket: &'a str,
     /// The operation.
-    pub verb: Verb,
+    pub verb: BucketVerb,
     /// The key or the filter, where there is one.
     pub about: &'a str,
     /// What a write carries.
@@ -120,39 +120,39 @@ pub struct FaultRates {
 }
 
 /// A test's function may wait for the broker. Other calls must not block the runtime's threads meanwhile.
-type Choose = futures_util::lock::Mutex<dyn FnMut(&Call<'_>) -> Fault + Send>;
+type FaultChooser = futures_util::lock::Mutex<dyn FnMut(&BucketCall<'_>) -> Fault + Send>;
 
-struct Script {
-    choose: Mutex<Arc<Choose>>,
+struct FaultScript {
+    choose: Mutex<Arc<FaultChooser>>,
     loses_message: Mutex<LosesMessage>,
     /// For every key, the oldest version seen that is no longer the newest.
-    past: Mutex<HashMap<(String, Key), Past>>,
+    past: Mutex<HashMap<(String, Key), EarlierReplies>>,
     /// The first index of every filter.
-    indexes: Mutex<HashMap<String, Index>>,
-    copies: Mutex<HashMap<String, Copy>>,
-    heads: Mutex<HashMap<String, Option<Head>>>,
+    indexes: Mutex<HashMap<String, KeyIndex>>,
+    copies: Mutex<HashMap<String, BatchRead>>,
+    heads: Mutex<HashMap<String, Option<StreamHead>>>,
     /// Late writes not yet sent.
     late: AtomicUsize,
     env: Env,
 }
 
 #[derive(Default)]
-struct Past {
-    old: Option<Last>,
-    newest: Option<Last>,
+struct EarlierReplies {
+    old: Option<NewestVersion>,
+    newest: Option<NewestVersion>,
 }
 
 /// A store with faults in all of its buckets.
 #[derive(Clone)]
-pub struct Faulty<T> {
+pub struct FaultyStore<T> {
     below: T,
-    script: Arc<Script>,
+    script: Arc<FaultScript>,
 }
 
-impl<S: Store> Faulty<S> {
+impl<S: Store> FaultyStore<S> {
     /// Calls `choose` for the fault of every call to a bucket of `store`. Opening a bucket never fails.
-    pub fn new(store: S, env: Env, choose: impl FnMut(&Call<'_>) -> Fault + Send + 'static) -> Faulty<S> {
-        let script = Script {
+    pub fn new(store: S, env: Env, choose: impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static) -> FaultyStore<S> {
+        let script = FaultScript {
             choose: Mutex::new(Arc::new(futures_util::lock::Mutex::new(choose))),
             loses_message: Mutex::new(Arc::new(|_| false)),
             past: Mutex::default(),
@@ -162,13 +162,13 @@ impl<S: Store> Faulty<S> {
             late: AtomicUsize::new(0),
             env,
         };
-        Faulty { below: store, script: Arc::new(script) }
+        FaultyStore { below: store, script: Arc::new(script) }
     }
 
     /// Faults drawn from the randomness of `env`.
-    pub fn seeded(store: S, env: Env, odds: FaultRates) -> Faulty<S> {
+    pub fn seeded(store: S, env: Env, odds: FaultRates) -> FaultyStore<S> {
         let draws = env.clone();
-        Faulty::new(store, env, move |_| {
+        FaultyStore::new(store, env, move |_| {
             let mut draw = draws.below(1000);
             let wait = draws.jitter(odds.wait);
             for (odds, fault) in [
@@ -188,7 +188,7 @@ impl<S: Store> Faulty<S> {
     }
 
     /// Replaces the function that chooses faults.
-    pub fn choose(&self, choose: impl FnMut(&Call<'_>) -> Fault + Send + 'static) {
+    pub fn choose(&self, choose: impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static) {
         *self.script.choose.lock() = Arc::new(futures_util::lock::Mutex::new(choose));
     }
 
@@ -209,8 +209,8 @@ impl<S: Store> Faulty<S> {
     }
 }
 
-impl<S: Store> Store for Faulty<S> {
-    type Bucket = Faulty<S::Bucket>;
+impl<S: Store> Store for FaultyStore<S> {
+    type Bucket = FaultyStore<S::Bucket>;
 
     fn broadcast(&self) -> Broadcast {
         let script = self.script.clone();
@@ -225,17 +225,17 @@ impl<S: Store> Store for Faulty<S> {
         self.below.connection()
     }
 
-    async fn open(&self, spec: &BucketSpec) -> Result<Faulty<S::Bucket>, OpenError> {
-        Ok(Faulty { below: self.below.open(spec).await?, script: self.script.clone() })
+    async fn open(&self, spec: &BucketSpec) -> Result<FaultyStore<S::Bucket>, OpenError> {
+        Ok(FaultyStore { below: self.below.open(spec).await?, script: self.script.clone() })
     }
 }
 
-impl<B: Bucket> Faulty<B> {
-    async fn fault(&self, verb: Verb, about: &str) -> Fault {
-        self.chosen(&Call { bucket: self.below.name(), verb, about, value: None, named: false }).await
+impl<B: Bucket> FaultyStore<B> {
+    async fn fault(&self, verb: BucketVerb, about: &str) -> Fault {
+        self.chosen(&BucketCall { bucket: self.below.name(), verb, about, value: None, named: false }).await
     }
 
-    async fn chosen(&self, call: &Call<'_>) -> Fault {
+    async fn chosen(&self, call: &BucketCall<'_>) -> Fault {
         let choose = self.script.choose.lock().clone();
         choose.lock().await(call)
     }
@@ -280,7 +280,7 @@ impl<B: Bucket> Faulty<B> {
     }
 
     /// The broker processes a write even if its caller no longer waits.
-    fn send_late(&self, key: &Key, write: Write, condition: Option<Condition>, wait: Duration) {
+    fn send_late(&self, key: &Key, write: WriteContent, condition: Option<WriteCondition>, wait: Duration) {
         let below = self.below.clone();
         let key = key.clone();
         let script = self.script.clone();
@@ -294,10 +294,10 @@ impl<B: Bucket> Faulty<B> {
 
     async fn ask_index(
         &self,
-        filter: &Filter,
-        below: impl Future<Output = Result<Index, Unknown>> + Send,
-    ) -> Result<Index, Unknown> {
-        let fault = self.fault(Verb::Index, filter.as_str()).await;
+        filter: &KeyFilter,
+        below: impl Future<Output = Result<KeyIndex, Unknown>> + Send,
+    ) -> Result<KeyIndex, Unknown> {
+        let fault = self.fault(BucketVerb::Index, filter.as_str()).await;
         let mut index = self.ask(fault, "index", filter.as_str(), below).await?;
         if let Fault::ClockAhead(ahead) = fault {
             index.clock += ahead;
@@ -312,11 +312,11 @@ impl<B: Bucket> Faulty<B> {
     }
 }
 
-impl Script {
-    fn remember(&self, bucket: &str, key: &Key, last: Option<&Last>) {
+impl FaultScript {
+    fn remember(&self, bucket: &str, key: &Key, last: Option<&NewestVersion>) {
         let mut past = self.past.lock();
         let past = past.entry((bucket.to_owned(), key.clone())).or_default();
-        let revision = |last: Option<&Last>| last.map(|last| last.version.revision);
+        let revision = |last: Option<&NewestVersion>| last.map(|last| last.version.revision);
         if revision(past.newest.as_ref()) != revision(last) {
             let before = past.newest.take();
             past.old = past.old.take().or(before);
@@ -324,12 +324,12 @@ impl Script {
         }
     }
 
-    fn old(&self, bucket: &str, key: &Key) -> Option<Last> {
+    fn old(&self, bucket: &str, key: &Key) -> Option<NewestVersion> {
         self.past.lock().get(&(bucket.to_owned(), key.clone()))?.old.clone()
     }
 }
 
-impl<B: Bucket> Bucket for Faulty<B> {
+impl<B: Bucket> Bucket for FaultyStore<B> {
     type KeyScan = FaultyPass<B::KeyScan>;
 
     fn name(&self) -> &str {
@@ -356,8 +356,8 @@ impl<B: Bucket> Bucket for Faulty<B> {
         self.below.deadline()
     }
 
-    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
-        let fault = self.fault(Verb::Read, key.as_str()).await;
+    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
+        let fault = self.fault(BucketVerb::Read, key.as_str()).await;
         if fault == Fault::Stale
             && let Some(old) = self.script.old(self.name(), key)
             // An older version is no answer: the caller waits for another member.
@@ -373,16 +373,22 @@ impl<B: Bucket> Bucket for Faulty<B> {
         Ok(last)
     }
 
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        key: &Key,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
+        by: Instant,
+    ) -> Result<SendReply, Error> {
         let carried = match &write {
-            Write::Value(value) => Some(&value[..]),
-            Write::Removal => None,
+            WriteContent::Value(value) => Some(&value[..]),
+            WriteContent::Removal => None,
         };
         let resource = || format!("{} {key}", self.below.name());
         let named = condition.as_ref().is_some_and(|condition| condition.attempt.is_some());
         let bucket = self.below.name();
         let about = key.as_str();
-        match self.chosen(&Call { bucket, verb: Verb::Put, about, value: carried, named }).await {
+        match self.chosen(&BucketCall { bucket, verb: BucketVerb::Put, about, value: carried, named }).await {
             Fault::None => {}
             Fault::DropRequest => return Err(Unknown::in_flight("put", resource(), Cause::Timeout).into()),
             Fault::DropReply => {
@@ -394,21 +400,21 @@ impl<B: Bucket> Bucket for Faulty<B> {
                 return Err(Unknown::in_flight("put", resource(), Cause::Timeout).into());
             }
             // Only a write with a condition can be refused.
-            Fault::InProcess if condition.is_some() => return Ok(Sent::Refused(Refusal::Doubtful)),
+            Fault::InProcess if condition.is_some() => return Ok(SendReply::Refused(WriteRefusal::Doubtful)),
             Fault::RefusedEarly(wait) if condition.is_some() => {
                 check_value(&self.below, key, &write)?;
                 self.send_late(key, write, condition, wait);
-                return Ok(Sent::Refused(Refusal::Doubtful));
+                return Ok(SendReply::Refused(WriteRefusal::Doubtful));
             }
             Fault::Refused if condition.is_some() => {
                 return Ok(match self.below.send(key, write, condition, by).await? {
-                    Sent::Stored(_) => Sent::Refused(Refusal::Doubtful),
+                    SendReply::Stored(_) => SendReply::Refused(WriteRefusal::Doubtful),
                     refused => refused,
                 });
             }
             Fault::RefusedAsNewer if condition.is_some() => {
                 return Ok(match self.below.send(key, write, condition, by).await? {
-                    Sent::Stored(revision) => Sent::Refused(Refusal::Newer(revision)),
+                    SendReply::Stored(revision) => SendReply::Refused(WriteRefusal::Newer(revision)),
                     refused => refused,
                 });
             }
@@ -426,7 +432,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
                 if let (Some(condition), Some(old)) = (&condition, self.script.old(self.name(), key))
                     && old.version.revision < condition.over
                 {
-                    return Ok(Sent::Refused(Refusal::Doubtful));
+                    return Ok(SendReply::Refused(WriteRefusal::Doubtful));
                 }
             }
         }
@@ -434,63 +440,73 @@ impl<B: Bucket> Bucket for Faulty<B> {
     }
 
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        self.ask(self.fault(Verb::Purge, key.as_str()).await, "purge", key.as_str(), self.below.purge(key, through))
-            .await
-            .map_err(|unknown| Unknown { landing: coordproto::answer::Landing::InFlight, ..unknown })
+        self.ask(
+            self.fault(BucketVerb::Purge, key.as_str()).await,
+            "purge",
+            key.as_str(),
+            self.below.purge(key, through),
+        )
+        .await
+        .map_err(|unknown| Unknown { landing: coordproto::answer::Landing::InFlight, ..unknown })
     }
 
-    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+    async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
         let about = filter.as_str();
         let purge = self.below.purge_all(filter, through);
-        let purged = self.ask(self.fault(Verb::Purge, about).await, "purge", about, purge).await;
+        let purged = self.ask(self.fault(BucketVerb::Purge, about).await, "purge", about, purge).await;
         purged.map_err(|unknown| unknown.after(coordproto::answer::Landing::InFlight))
     }
 
-    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+    async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
         self.below.raise_age(ages).await
     }
 
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.ask_index(filter, self.below.index(filter, by)).await
     }
 
-    async fn paged_index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn paged_index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.ask_index(filter, self.below.paged_index(filter, by)).await
     }
 
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<FaultyPass<B::KeyScan>, Unknown> {
-        let fault = self.fault(Verb::KeyScan, filter.as_str()).await;
-        let below = self.ask(fault, "pass", filter.as_str(), self.below.pass(filter, values, by)).await?;
+    async fn scan_keys(
+        &self,
+        filter: &KeyFilter,
+        values: ScanValues,
+        by: Instant,
+    ) -> Result<FaultyPass<B::KeyScan>, Unknown> {
+        let fault = self.fault(BucketVerb::KeyScan, filter.as_str()).await;
+        let below = self.ask(fault, "pass", filter.as_str(), self.below.scan_keys(filter, values, by)).await?;
         Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
     }
 
     async fn scan_after(&self, after: u64, by: Instant) -> Result<FaultyPass<B::KeyScan>, Unknown> {
-        let fault = self.fault(Verb::KeyScan, ">").await;
+        let fault = self.fault(BucketVerb::KeyScan, ">").await;
         let below = self.ask(fault, "pass", ">", self.below.scan_after(after, by)).await?;
         Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
     }
 
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
+    async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         let about = names.join(" ");
-        let fault = self.fault(Verb::Copy, &about).await;
-        let copy = self.ask(fault, "copy", &about, self.below.copy(names, by)).await?;
+        let fault = self.fault(BucketVerb::Copy, &about).await;
+        let copy = self.ask(fault, "copy", &about, self.below.read_batch(names, by)).await?;
         let mut first = self.script.copies.lock();
         let first = first.entry(self.named(&about)).or_insert_with(|| copy.clone());
         Ok(match (fault, copy) {
             (Fault::Stale, _) => first.clone(),
-            (Fault::Split(most), Copy::Whole(mut held)) => {
+            (Fault::Split(most), BatchRead::Whole(mut held)) => {
                 held.entries.sort_unstable_by_key(|(_, version)| version.revision);
                 let newest = held.entries.pop();
                 held.entries.truncate(most);
                 held.entries.extend(newest);
-                Copy::Whole(held)
+                BatchRead::Whole(held)
             }
             (_, copy) => copy,
         })
     }
 
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
-        let fault = self.fault(Verb::Drain, "").await;
+    async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
+        let fault = self.fault(BucketVerb::Drain, "").await;
         match fault {
             Fault::Silent(_) => {
                 self.script.env.sleep_until(by).await;
@@ -502,7 +518,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
             }
             _ => {}
         }
-        let mut drained = self.ask(fault, "drain", "", self.below.drain(by)).await?;
+        let mut drained = self.ask(fault, "drain", "", self.below.scan_all(by)).await?;
         match fault {
             Fault::Stale => {
                 // The member lacks the newest record, and replied before it was written.
@@ -521,38 +537,38 @@ impl<B: Bucket> Bucket for Faulty<B> {
         Ok(drained)
     }
 
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
-        self.ask(self.fault(Verb::StreamState, "").await, "standing", "", self.below.standing(by)).await
+    async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
+        self.ask(self.fault(BucketVerb::StreamState, "").await, "standing", "", self.below.stream_state(by)).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
-        self.ask(self.fault(Verb::StreamState, "").await, "term", "", self.below.term(by)).await
+        self.ask(self.fault(BucketVerb::StreamState, "").await, "term", "", self.below.term(by)).await
     }
 
     fn reads_by_sequence(&self) -> bool {
         self.below.reads_by_sequence()
     }
 
-    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
-        let fault = self.fault(Verb::StreamState, "").await;
+    async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
+        let fault = self.fault(BucketVerb::StreamState, "").await;
         let head = self.ask(fault, "head", "", self.below.head(by)).await?;
         let mut first = self.script.heads.lock();
         let first = first.entry(self.named("")).or_insert_with(|| head.clone());
         Ok(if fault == Fault::Stale { first.clone() } else { head })
     }
 
-    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
-        let fault = self.fault(Verb::Drain, filter.as_str()).await;
+    async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
+        let fault = self.fault(BucketVerb::Drain, filter.as_str()).await;
         Ok(spoiled(self.ask(fault, "tail", filter.as_str(), self.below.tail(filter, after, most, by)).await?, fault))
     }
 
-    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
-        let fault = self.fault(Verb::Drain, ">").await;
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
+        let fault = self.fault(BucketVerb::Drain, ">").await;
         Ok(spoiled(self.ask(fault, "tail", ">", self.below.page_after(after, most, by)).await?, fault))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
-        let fault = self.fault(Verb::Ask, name).await;
+        let fault = self.fault(BucketVerb::Ask, name).await;
         match fault {
             Fault::DropRequest => {}
             Fault::DropReply => drop(self.below.ask(name, message, by).await),
@@ -577,7 +593,7 @@ impl<B: Bucket> Bucket for Faulty<B> {
         Err(self.lost("ask", name))
     }
 
-    async fn serve(&self, name: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
+    async fn serve(&self, name: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
         self.below.serve(name).await
     }
 
@@ -585,12 +601,12 @@ impl<B: Bucket> Bucket for Faulty<B> {
         self.below.may_be_lost(revision)
     }
 
-    fn notes(&self) -> &Notes {
+    fn notes(&self) -> &BucketNotes {
         self.below.notes()
     }
 }
 
-fn spoiled(mut tail: Tail, fault: Fault) -> Tail {
+fn spoiled(mut tail: StreamTail, fault: Fault) -> StreamTail {
     match fault {
         Fault::Stale => drop(tail.entries.pop()),
         Fault::Split(most) => {

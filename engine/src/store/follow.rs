@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::Version;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::KeyVersion;
 use jiff::Timestamp;
 
 use super::listing::LIST_WITHIN;
-use super::watch::{Changes, watch_by_quorum};
-use super::{Bucket, Watch, sealing};
+use super::watch::{WatchChanges, watch_by_quorum};
+use super::{Bucket, BucketWatch, SlotBucket, sealing};
 use crate::backoff::Backoff;
 use crate::env::{Env, Instant};
 
@@ -29,7 +29,7 @@ const REOPEN_WAIT_MIN: Duration = Duration::from_millis(50);
 const REOPEN_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Decodes a record from its key, revision and value.
-pub type Decode<T> = fn(&Key, u64, &Bytes) -> Result<T, Cause>;
+pub type RecordDecoder<T> = fn(&Key, u64, &Bytes) -> Result<T, Cause>;
 
 /// An event of a watch.
 #[derive(Clone, Debug, PartialEq)]
@@ -48,25 +48,25 @@ pub enum WatchEvent<T> {
     Interrupted(Unknown),
 }
 
-type OpeningWatch<P> = Pin<Box<dyn Future<Output = Result<Watch<P>, Unknown>> + Send>>;
+type OpeningWatch<P> = Pin<Box<dyn Future<Output = Result<BucketWatch<P>, Unknown>> + Send>>;
 
 /// A watch on a filter of a bucket, reopened for ever. Dropping it removes its consumer.
-pub struct Watcher<B: Bucket, T> {
-    bucket: B,
-    filter: Filter,
-    decode: Decode<T>,
+pub struct RecordWatcher<B: Bucket, T> {
+    slot: SlotBucket<B>,
+    filter: KeyFilter,
+    decode: RecordDecoder<T>,
     /// Whether a quorum certifies each snapshot.
     by_quorum: bool,
     phase: WatchPhase<B::KeyScan>,
     /// Consecutive openings that led to no lasting watch.
     failed_openings: u32,
     /// The last interruption since the last [`WatchEvent::Snapshot`]. A repeat of it is not logged.
-    logged_interruption: Option<Interruption>,
+    logged_interruption: Option<WatchInterruption>,
 }
 
 /// What distinguishes one interruption from another in the log.
 #[derive(PartialEq)]
-struct Interruption {
+struct WatchInterruption {
     resource: Box<str>,
     cause: Discriminant<Cause>,
 }
@@ -75,23 +75,28 @@ enum WatchPhase<P> {
     /// The watch is opening. The future is kept between calls, so a cancelled call loses no progress.
     Opening(OpeningWatch<P>),
     /// The watch has delivered its snapshot.
-    Open { changes: Changes<P>, since: Instant },
+    Open { changes: WatchChanges<P>, since: Instant },
 }
 
-impl<B: Bucket, T> Watcher<B, T> {
+impl<B: Bucket, T> RecordWatcher<B, T> {
     /// Watches the keys that `filter` selects. Nothing is sent before the first call of `next`.
-    pub fn new(bucket: B, filter: Filter, decode: Decode<T>) -> Watcher<B, T> {
-        Watcher::opening(bucket, filter, decode, false)
+    pub fn new(slot: SlotBucket<B>, filter: KeyFilter, decode: RecordDecoder<T>) -> RecordWatcher<B, T> {
+        RecordWatcher::opening(slot, filter, decode, false)
     }
 
-    /// As [`Watcher::new`], but every snapshot begins with a barrier. A cut-off leader then hides no key.
-    pub(crate) fn by_quorum(bucket: B, filter: Filter, decode: Decode<T>) -> Watcher<B, T> {
-        Watcher::opening(bucket, filter, decode, true)
+    /// As [`RecordWatcher::new`], but every snapshot begins with a barrier. A cut-off leader then hides no key.
+    pub(crate) fn by_quorum(slot: SlotBucket<B>, filter: KeyFilter, decode: RecordDecoder<T>) -> RecordWatcher<B, T> {
+        RecordWatcher::opening(slot, filter, decode, true)
     }
 
-    fn opening(bucket: B, filter: Filter, decode: Decode<T>, by_quorum: bool) -> Watcher<B, T> {
-        let phase = WatchPhase::Opening(open(&bucket, &filter, by_quorum, bucket.env().now()));
-        Watcher { bucket, filter, decode, by_quorum, phase, failed_openings: 0, logged_interruption: None }
+    fn opening(
+        slot: SlotBucket<B>,
+        filter: KeyFilter,
+        decode: RecordDecoder<T>,
+        by_quorum: bool,
+    ) -> RecordWatcher<B, T> {
+        let phase = WatchPhase::Opening(open(&slot, &filter, by_quorum, slot.env().now()));
+        RecordWatcher { slot, filter, decode, by_quorum, phase, failed_openings: 0, logged_interruption: None }
     }
 
     /// Waits for the next event. The first is [`WatchEvent::Snapshot`], or [`WatchEvent::Interrupted`] with its cause.
@@ -112,8 +117,8 @@ impl<B: Bucket, T> Watcher<B, T> {
     }
 
     /// Decodes the listing of a watch that has just opened, and continues with its changes.
-    fn snapshot_of(&mut self, watch: Watch<B::KeyScan>) -> Result<WatchEvent<T>, Unknown> {
-        let Watch { listing, changes } = watch;
+    fn snapshot_of(&mut self, watch: BucketWatch<B::KeyScan>) -> Result<WatchEvent<T>, Unknown> {
+        let BucketWatch { listing, changes } = watch;
         let mut entries = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
             if let Some(record) = self.decode(&key, &version)? {
@@ -122,7 +127,7 @@ impl<B: Bucket, T> Watcher<B, T> {
         }
         self.phase = WatchPhase::Open { changes, since: self.env().now() };
         if self.logged_interruption.take().is_some() {
-            tracing::info!(bucket = self.bucket.name(), filter = %self.filter, "watch_restored");
+            tracing::info!(bucket = self.bucket_name(), filter = %self.filter, "watch_restored");
         }
         Ok(WatchEvent::Snapshot { entries, clock: listing.clock })
     }
@@ -137,8 +142,9 @@ impl<B: Bucket, T> Watcher<B, T> {
         }
         let wait = reopen_wait(self.env(), self.failed_openings);
         self.failed_openings = self.failed_openings.saturating_add(1);
-        self.phase = WatchPhase::Opening(open(&self.bucket, &self.filter, self.by_quorum, now + wait));
-        let interruption = Interruption { resource: unknown.resource.clone(), cause: discriminant(&unknown.cause) };
+        self.phase = WatchPhase::Opening(open(&self.slot, &self.filter, self.by_quorum, now + wait));
+        let interruption =
+            WatchInterruption { resource: unknown.resource.clone(), cause: discriminant(&unknown.cause) };
         if self.logged_interruption.as_ref() != Some(&interruption) {
             tracing::warn!(%unknown, "watch_ended");
             self.logged_interruption = Some(interruption);
@@ -146,30 +152,35 @@ impl<B: Bucket, T> Watcher<B, T> {
         WatchEvent::Interrupted(unknown)
     }
 
-    fn decode(&self, key: &Key, version: &Version) -> Result<Option<T>, Unknown> {
+    fn decode(&self, key: &Key, version: &KeyVersion) -> Result<Option<T>, Unknown> {
         let Some(value) = &version.value else { return Ok(None) };
-        let record = if sealing::is_installed(&self.bucket) {
-            sealing::open(&self.bucket, key, value).and_then(|value| (self.decode)(key, version.revision, &value))
+        let record = if let Some(bucket) = self.slot.opened().filter(|bucket| sealing::is_installed(*bucket)) {
+            sealing::open(bucket, key, value).and_then(|value| (self.decode)(key, version.revision, &value))
         } else {
             (self.decode)(key, version.revision, value)
         };
-        let resource = || format!("{} {key}", self.bucket.name());
+        let resource = || format!("{} {key}", self.bucket_name());
         record.map(Some).map_err(|cause| Unknown::settled("watch", resource(), cause))
     }
 
     fn env(&self) -> &Env {
-        self.bucket.env()
+        self.slot.env()
+    }
+
+    fn bucket_name(&self) -> &str {
+        self.slot.opened().map_or_else(|| self.slot.slot().name, Bucket::name)
     }
 }
 
 /// A future that opens the watch at the instant `at`.
-fn open<B: Bucket>(bucket: &B, filter: &Filter, by_quorum: bool, at: Instant) -> OpeningWatch<B::KeyScan> {
-    let bucket = bucket.clone();
+fn open<B: Bucket>(slot: &SlotBucket<B>, filter: &KeyFilter, by_quorum: bool, at: Instant) -> OpeningWatch<B::KeyScan> {
+    let slot = slot.clone();
     let filter = filter.clone();
     Box::pin(async move {
-        bucket.env().sleep_until(at).await;
+        slot.env().sleep_until(at).await;
+        let bucket = slot.bucket().await?;
         let by = bucket.env().now() + LIST_WITHIN;
-        if by_quorum { watch_by_quorum(&bucket, &filter, by).await } else { bucket.watch(&filter, by).await }
+        if by_quorum { watch_by_quorum(bucket, &filter, by).await } else { bucket.watch(&filter, by).await }
     })
 }
 
@@ -185,22 +196,22 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use coordproto::key::{Class, Resource};
+    use coordproto::key::{KeyClass, Resource};
     use futures_util::FutureExt;
 
-    use super::super::faulty::{Fault, Faulty, Verb};
-    use super::super::memory::{Memory, MemoryBucket};
-    use super::super::{BucketSpec, Expect, Put, Store, Write};
+    use super::super::faulty::{BucketVerb, Fault, FaultyStore};
+    use super::super::memory::{MemoryBucket, MemoryStore};
+    use super::super::{BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
     use super::*;
 
-    type Bucketed = Faulty<MemoryBucket>;
+    type Bucketed = FaultyStore<MemoryBucket>;
 
     fn text(_: &Key, _: u64, value: &Bytes) -> Result<String, Cause> {
         String::from_utf8(value.to_vec()).map_err(|error| Cause::Undecodable(error.to_string().into()))
     }
 
-    async fn bucket(env: &Env) -> (Faulty<Memory>, Bucketed) {
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+    async fn bucket(env: &Env) -> (FaultyStore<MemoryStore>, Bucketed) {
+        let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
         let bucket = store.open(&spec).await.unwrap();
         (store, bucket)
@@ -208,13 +219,18 @@ mod tests {
 
     async fn put(bucket: &Bucketed, name: &str, value: &'static [u8]) -> Key {
         let key = Resource::parse(name).unwrap().key().clone();
-        let put = bucket.put(&key, Write::Value(Bytes::from_static(value)), Expect::Any).await.unwrap();
-        assert!(matches!(put, Put::Stored(_)));
+        let put =
+            bucket.put(&key, WriteContent::Value(Bytes::from_static(value)), ExpectedRevision::Any).await.unwrap();
+        assert!(matches!(put, PutAnswer::Stored(_)));
         key
     }
 
-    fn follow(bucket: &Bucketed) -> Watcher<Bucketed, String> {
-        Watcher::new(bucket.clone(), Class::seat().filter(), text)
+    fn follow(bucket: &Bucketed) -> RecordWatcher<Bucketed, String> {
+        RecordWatcher::new(
+            SlotBucket::of_opened(&coordproto::slot::LEASES, bucket.clone()),
+            KeyClass::seat().filter(),
+            text,
+        )
     }
 
     #[tokio::test(start_paused = true)]
@@ -222,7 +238,7 @@ mod tests {
         let env = Env::seeded(1);
         let (store, bucket) = bucket(&env).await;
         let key = put(&bucket, "seat:a", b"1").await;
-        store.choose(|call| if call.verb == Verb::Index { Fault::DropRequest } else { Fault::None });
+        store.choose(|call| if call.verb == BucketVerb::Index { Fault::DropRequest } else { Fault::None });
         let mut follow = follow(&bucket);
         let mut waits = Vec::new();
         for _ in 0..12 {
@@ -262,7 +278,7 @@ mod tests {
         let opened = Arc::new(AtomicUsize::new(0));
         let count = opened.clone();
         store.choose(move |call| match call.verb {
-            Verb::KeyScan => {
+            BucketVerb::KeyScan => {
                 count.fetch_add(1, Ordering::Relaxed);
                 Fault::Slow(Duration::from_secs(1))
             }
@@ -300,7 +316,7 @@ mod tests {
         let env = Env::seeded(1);
         let (store, bucket) = bucket(&env).await;
         put(&bucket, "seat:a", b"1").await;
-        store.choose(|call| if call.verb == Verb::KeyScan { Fault::Replay } else { Fault::None });
+        store.choose(|call| if call.verb == BucketVerb::KeyScan { Fault::Replay } else { Fault::None });
         let mut follow = follow(&bucket);
         assert!(matches!(follow.next().await, WatchEvent::Snapshot { entries, .. } if entries.len() == 1));
         for name in ["seat:b", "seat:c"] {
@@ -313,18 +329,20 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_the_answer_tells_already_is_no_change() {
         let env = Env::seeded(1);
-        let memory = Memory::new(env.clone());
-        let store = Faulty::new(memory.clone(), env.clone(), |_| Fault::None);
+        let memory = MemoryStore::new(env.clone());
+        let store = FaultyStore::new(memory.clone(), env.clone(), |_| Fault::None);
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
         let bucket = store.open(&spec).await.unwrap();
         let below = memory.open(&spec).await.unwrap();
         let gone = put(&bucket, "seat:a", b"1").await;
         store.choose(move |call| match call.verb {
-            Verb::KeyScan => Fault::Split(0),
-            Verb::Read => {
-                let removed =
-                    below.put(&gone, Write::Removal, Expect::Any).now_or_never().expect("the twin does not wait");
-                assert!(matches!(removed, Ok(Put::Stored(_))));
+            BucketVerb::KeyScan => Fault::Split(0),
+            BucketVerb::Read => {
+                let removed = below
+                    .put(&gone, WriteContent::Removal, ExpectedRevision::Any)
+                    .now_or_never()
+                    .expect("the twin does not wait");
+                assert!(matches!(removed, Ok(PutAnswer::Stored(_))));
                 Fault::None
             }
             _ => Fault::None,

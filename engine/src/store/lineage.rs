@@ -5,11 +5,11 @@
 //!
 //! Uses the stream's descriptions. Tests: in this file.
 
-use coordproto::api::verdict::StreamWatermark;
+use coordproto::jetstream::verdict::StreamWatermark;
 use jiff::Timestamp;
 
 #[derive(Debug, Default)]
-pub(super) struct Lineage {
+pub(super) struct StreamLineage {
     pub(super) created: Option<Timestamp>,
     pub(super) loss: Option<RecordLoss>,
 }
@@ -22,7 +22,7 @@ pub(super) struct RecordLoss {
     first_leader: Option<Box<str>>,
 }
 
-impl Lineage {
+impl StreamLineage {
     /// Records that a quorum has stored a write at a sequence that the stream had passed before.
     pub(super) fn record_loss(&mut self, known: StreamWatermark) {
         self.loss = Some(RecordLoss { known, first_leader: None });
@@ -52,7 +52,7 @@ mod tests {
         for (created, leader, seq, lasts) in
             [(old, "n1", 99, true), (old, "n2", 8, true), (old, "n2", 9, false), (new, "n1", 1, false)]
         {
-            let mut lineage = Lineage::default();
+            let mut lineage = StreamLineage::default();
             let mut known = StreamWatermark::default();
             known.admit(old, 9).unwrap();
             lineage.record_loss(known);

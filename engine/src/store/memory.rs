@@ -13,55 +13,55 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::api::ages::Ages;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, Origin, StreamState, Tail, goes_on};
-use coordproto::record::token_base::{Term, TermState};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{FullScan, KeyIndex, StreamHead, StreamOrigin, StreamState, StreamTail, goes_on};
+use coordproto::record::token_base::{LeaderTerm, TermState};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use self::state::SavedRecords;
-pub(crate) use self::state::{State, delivered_key};
+pub(crate) use self::state::{BucketState, delivered_key};
 use super::{
-    Asked, Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write,
-    check_value,
+    BatchRead, Bucket, BucketNotes, BucketSpec, IncomingRequest, KeyScan, NewestVersion, OpenError, ScanValues,
+    ScannedRecord, SendReply, Store, WriteCondition, WriteContent, check_value,
 };
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
-use crate::election;
 use crate::env::{Env, Instant};
+use crate::failover;
 
 /// The default deadline of a request, as in the real store.
 pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(5);
 
 /// An in-memory store. Clones share its buckets, and the last one drops them.
 #[derive(Clone)]
-pub struct Memory {
-    buckets: Arc<Mutex<HashMap<String, Opened>>>,
-    clock: Clock,
+pub struct MemoryStore {
+    buckets: Arc<Mutex<HashMap<String, OpenedBucket>>>,
+    clock: StoreClock,
     broadcast: Broadcast,
     bursts: Bursts,
 }
 
 /// The store's own clock. It starts at the wall clock and runs with the monotonic one, until a test sets it.
 #[derive(Clone)]
-struct Clock {
+struct StoreClock {
     env: Env,
     began: Instant,
     began_wall: Timestamp,
-    leader: Arc<Mutex<Leader>>,
+    leader: Arc<Mutex<SimulatedLeader>>,
 }
 
 /// The simulated leader of every bucket.
 #[derive(Default)]
-struct Leader {
+struct SimulatedLeader {
     ahead: SignedDuration,
     since: Option<Timestamp>,
 }
 
-impl Clock {
+impl StoreClock {
     fn now(&self) -> Timestamp {
         let gone = SignedDuration::try_from(self.env.now().since(self.began)).unwrap_or(SignedDuration::MAX);
         self.began_wall.saturating_add(gone.saturating_add(self.leader.lock().ahead)).unwrap_or(Timestamp::MAX)
@@ -69,14 +69,14 @@ impl Clock {
 }
 
 /// The processes that receive messages, by name.
-type Processes = Arc<Mutex<HashMap<String, mpsc::UnboundedSender<Asked>>>>;
-type Opened = (Arc<Mutex<State>>, Processes);
+type ServingProcesses = Arc<Mutex<HashMap<String, mpsc::UnboundedSender<IncomingRequest>>>>;
+type OpenedBucket = (Arc<Mutex<BucketState>>, ServingProcesses);
 
-impl Memory {
+impl MemoryStore {
     /// An empty store.
-    pub fn new(env: Env) -> Memory {
-        let clock = Clock { began: env.now(), began_wall: env.wall(), leader: Arc::default(), env };
-        Memory { buckets: Arc::default(), clock, broadcast: Broadcast::memory(), bursts: Bursts::none() }
+    pub fn new(env: Env) -> MemoryStore {
+        let clock = StoreClock { began: env.now(), began_wall: env.wall(), leader: Arc::default(), env };
+        MemoryStore { buckets: Arc::default(), clock, broadcast: Broadcast::memory(), bursts: Bursts::none() }
     }
 
     /// Sets the store's clock this far ahead of the true time. It simulates a step of the leader's clock.
@@ -93,12 +93,12 @@ impl Memory {
 
     /// The same store with bursts, as a connection to brokers has them.
     #[must_use]
-    pub fn with_bursts(self) -> Memory {
-        Memory { bursts: Bursts::from_now(self.clock.env.clone()), ..self }
+    pub fn with_bursts(self) -> MemoryStore {
+        MemoryStore { bursts: Bursts::from_now(self.clock.env.clone()), ..self }
     }
 }
 
-impl Store for Memory {
+impl Store for MemoryStore {
     type Bucket = MemoryBucket;
 
     fn broadcast(&self) -> Broadcast {
@@ -112,7 +112,7 @@ impl Store for Memory {
     async fn open(&self, spec: &BucketSpec) -> Result<MemoryBucket, OpenError> {
         spec.check()?;
         let mut buckets = self.buckets.lock();
-        let new = || (Arc::new(Mutex::new(State::new(spec))), Processes::default());
+        let new = || (Arc::new(Mutex::new(BucketState::new(spec))), ServingProcesses::default());
         let (state, processes) = buckets.entry(spec.name.clone()).or_insert_with(new).clone();
         let mut bucket = state.lock();
         bucket.adopt(spec)?;
@@ -122,35 +122,35 @@ impl Store for Memory {
         let records = bucket.records.len() as u64;
         drop(bucket);
         let clock = self.clock.clone();
-        let notes = Arc::new(Notes::new(&self.clock.env));
+        let notes = Arc::new(BucketNotes::new(&self.clock.env));
         notes.set_records(records);
         notes.set_ages(ages, 0);
         Ok(MemoryBucket { name: spec.name.as_str().into(), age, replicas, state, processes, clock, notes })
     }
 }
 
-/// A bucket of a [`Memory`] store.
+/// A bucket of a [`MemoryStore`] store.
 #[derive(Clone)]
 pub struct MemoryBucket {
     name: Arc<str>,
     age: Option<Duration>,
     replicas: u8,
-    state: Arc<Mutex<State>>,
-    processes: Processes,
-    clock: Clock,
-    notes: Arc<Notes>,
+    state: Arc<Mutex<BucketState>>,
+    processes: ServingProcesses,
+    clock: StoreClock,
+    notes: Arc<BucketNotes>,
 }
 
 /// A bucket as it was at one moment. See [`MemoryBucket::checkpoint`].
-pub struct Checkpoint {
-    state: Arc<Mutex<State>>,
+pub struct BucketCheckpoint {
+    state: Arc<Mutex<BucketState>>,
     saved: SavedRecords,
 }
 
-impl Checkpoint {
+impl BucketCheckpoint {
     /// Makes the bucket lose every later write, and give out their revisions again. No process is notified.
     ///
-    /// A real bucket returns from such a loss with another term, which [`Memory::elect`] simulates.
+    /// A real bucket returns from such a loss with another term, which [`MemoryStore::elect`] simulates.
     pub fn lose_later_writes(self) {
         self.state.lock().go_back_to(self.saved);
     }
@@ -158,11 +158,11 @@ impl Checkpoint {
 
 impl MemoryBucket {
     /// Simulates the last sync before a power cut.
-    pub fn checkpoint(&self) -> Checkpoint {
-        Checkpoint { state: self.state.clone(), saved: self.state.lock().save() }
+    pub fn checkpoint(&self) -> BucketCheckpoint {
+        BucketCheckpoint { state: self.state.clone(), saved: self.state.lock().save() }
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut State, Timestamp) -> T) -> T {
+    fn with<T>(&self, work: impl FnOnce(&mut BucketState, Timestamp) -> T) -> T {
         let mut state = self.state.lock();
         let now = self.clock.now();
         state.expire(now);
@@ -195,18 +195,24 @@ impl Bucket for MemoryBucket {
     }
 
     fn deadline(&self) -> Instant {
-        election::deadline(self.clock.env.now() + REQUEST_WITHIN)
+        failover::deadline(self.clock.env.now() + REQUEST_WITHIN)
     }
 
-    async fn last(&self, key: &Key, _at_least: u64, _by: Instant) -> Result<Option<Last>, Unknown> {
+    async fn last(&self, key: &Key, _at_least: u64, _by: Instant) -> Result<Option<NewestVersion>, Unknown> {
         Ok(self.with(|state, _| state.find(key)))
     }
 
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, _by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        key: &Key,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
+        _by: Instant,
+    ) -> Result<SendReply, Error> {
         check_value(self, key, &write)?;
         Ok(self.with(|state, now| match state.admit(key, condition) {
-            Ok(trail) => Sent::Stored(state.write(key, write, trail, now)),
-            Err(refusal) => Sent::Refused(refusal),
+            Ok(trail) => SendReply::Stored(state.write(key, write, trail, now)),
+            Err(refusal) => SendReply::Refused(refusal),
         }))
     }
 
@@ -214,27 +220,27 @@ impl Bucket for MemoryBucket {
         Ok(self.with(|state, _| state.purge(key, through)))
     }
 
-    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+    async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
         self.with(|state, _| state.purge_all(filter, through));
         Ok(())
     }
 
-    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+    async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
         self.with(|state, _| state.raise_age(ages));
         Ok(())
     }
 
-    async fn index(&self, filter: &Filter, _by: Instant) -> Result<Index, Unknown> {
+    async fn index(&self, filter: &KeyFilter, _by: Instant) -> Result<KeyIndex, Unknown> {
         self.with(|state, clock| state.index(filter, clock))
             .map_err(|cause| Unknown::settled("index", &*self.name, cause))
     }
 
-    async fn paged_index(&self, filter: &Filter, _by: Instant) -> Result<Index, Unknown> {
+    async fn paged_index(&self, filter: &KeyFilter, _by: Instant) -> Result<KeyIndex, Unknown> {
         self.with(|state, clock| state.index_up_to(coordproto::listing::PAGED_KEYS_MAX, filter, clock))
             .map_err(|cause| Unknown::settled("index", &*self.name, cause))
     }
 
-    async fn pass(&self, filter: &Filter, values: Values, _by: Instant) -> Result<MemoryPass, Unknown> {
+    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, _by: Instant) -> Result<MemoryPass, Unknown> {
         let (began, to_deliver, changed) = self.with(|state, _| {
             let to_deliver = state.records.keys().filter(|key| filter.selects(key.as_str())).count() as u64;
             (*state.last.borrow(), to_deliver, state.last.subscribe())
@@ -245,16 +251,16 @@ impl Bucket for MemoryBucket {
     }
 
     async fn scan_after(&self, after: u64, by: Instant) -> Result<MemoryPass, Unknown> {
-        let scan = self.pass(&Filter::every(), Values::With, by).await?;
+        let scan = self.scan_keys(&KeyFilter::every(), ScanValues::With, by).await?;
         let to_deliver = self.with(|state, _| state.by_revision.range(after + 1..).count() as u64);
         Ok(MemoryPass { to_deliver, pending: to_deliver, cursor: after, ..scan })
     }
 
-    async fn copy(&self, names: &[&str], _by: Instant) -> Result<Copy, Unknown> {
+    async fn read_batch(&self, names: &[&str], _by: Instant) -> Result<BatchRead, Unknown> {
         Ok(self.with(|state, _| state.copy(names)))
     }
 
-    async fn drain(&self, _by: Instant) -> Result<FullScan, Unknown> {
+    async fn scan_all(&self, _by: Instant) -> Result<FullScan, Unknown> {
         let counted = self.with(|state, _| state.records.len() as u64);
         let mut entries = Vec::new();
         let mut last = 0;
@@ -277,7 +283,7 @@ impl Bucket for MemoryBucket {
         }
     }
 
-    async fn standing(&self, _by: Instant) -> Result<StreamState, Unknown> {
+    async fn stream_state(&self, _by: Instant) -> Result<StreamState, Unknown> {
         let stream = self.with(|state, clock| state.standing(clock));
         self.notes.set_records(stream.records);
         Ok(stream)
@@ -285,27 +291,27 @@ impl Bucket for MemoryBucket {
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
         let since = self.clock.leader.lock().since.unwrap_or_default();
-        let term = Term { since: Some(since.to_string()), ..Term::default() };
-        Ok(TermState { term, stream: self.standing(by).await? })
+        let term = LeaderTerm { since: Some(since.to_string()), ..LeaderTerm::default() };
+        Ok(TermState { term, stream: self.stream_state(by).await? })
     }
 
     fn reads_by_sequence(&self) -> bool {
         true
     }
 
-    async fn head(&self, _by: Instant) -> Result<Option<Head>, Unknown> {
-        let origin = Origin::new(Timestamp::UNIX_EPOCH, self.clock.leader.lock().since, 0);
+    async fn head(&self, _by: Instant) -> Result<Option<StreamHead>, Unknown> {
+        let origin = StreamOrigin::new(Timestamp::UNIX_EPOCH, self.clock.leader.lock().since, 0);
         Ok(Some(self.with(|state, clock| state.head(clock, origin))))
     }
 
-    async fn tail(&self, filter: &Filter, after: u64, most: usize, _by: Instant) -> Result<Tail, Unknown> {
+    async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, _by: Instant) -> Result<StreamTail, Unknown> {
         Ok(self.with(|state, _| state.tail(filter, after, most)))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
         let unknown = |cause| Unknown::settled("ask", name, cause);
         let (reply, replied) = oneshot::channel();
-        let asked = Asked::new(message, move |payload| drop(reply.send(payload)));
+        let asked = IncomingRequest::new(message, move |payload| drop(reply.send(payload)));
         let process = self.processes.lock().get(name).cloned();
         let process = process.ok_or_else(|| unknown(Cause::NoResponders))?;
         process.send(asked).map_err(|_ended| unknown(Cause::NoResponders))?;
@@ -320,14 +326,15 @@ impl Bucket for MemoryBucket {
         }
     }
 
-    async fn serve(&self, name: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
+    async fn serve(&self, name: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
         let (process, messages) = mpsc::unbounded_channel();
         self.processes.lock().insert(name.to_owned(), process);
-        let next = async |mut messages: mpsc::UnboundedReceiver<Asked>| Some((messages.recv().await?, messages));
+        let next =
+            async |mut messages: mpsc::UnboundedReceiver<IncomingRequest>| Some((messages.recv().await?, messages));
         Ok(stream::unfold(messages, next).boxed())
     }
 
-    fn notes(&self) -> &Notes {
+    fn notes(&self) -> &BucketNotes {
         &self.notes
     }
 }
@@ -335,8 +342,8 @@ impl Bucket for MemoryBucket {
 /// A scan of a [`MemoryBucket`]. It walks the current revisions, and counts down those that existed at its start.
 pub struct MemoryPass {
     bucket: MemoryBucket,
-    filter: Filter,
-    values: Values,
+    filter: KeyFilter,
+    values: ScanValues,
     to_deliver: u64,
     pending: u64,
     began: u64,
@@ -349,7 +356,7 @@ impl KeyScan for MemoryPass {
         self.to_deliver
     }
 
-    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+    async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
         loop {
             // Let other tasks run between two deliveries, as they do between two messages.
             tokio::task::yield_now().await;
@@ -371,10 +378,10 @@ impl KeyScan for MemoryPass {
             if let Some((key, mut version, left)) = found {
                 self.cursor = version.revision;
                 self.pending = if left { self.pending.saturating_sub(1).max(1) } else { 0 };
-                if self.values == Values::Without {
+                if self.values == ScanValues::Without {
                     version.value = version.value.map(|_| Bytes::new());
                 }
-                return Ok(Delivery { key: delivered_key(key), version, pending: self.pending });
+                return Ok(ScannedRecord { key: delivered_key(key), version, pending: self.pending });
             }
             let timeout = |_| Unknown::settled("pass", format!("{} {}", self.bucket.name, self.filter), Cause::Timeout);
             let changed = self.bucket.clock.env.within(by, self.changed.changed()).await.map_err(timeout)?;
@@ -389,25 +396,25 @@ impl KeyScan for MemoryPass {
 
 #[cfg(test)]
 mod tests {
-    use coordproto::key::{Class, Resource};
+    use coordproto::key::{KeyClass, Resource};
     use coordproto::listing::KEYS_MAX;
 
-    use super::super::{Expect, Put, ReadConsistency};
+    use super::super::{ExpectedRevision, PutAnswer, ReadConsistency};
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn keys_beyond_one_page_are_listed_and_watched() {
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
-        let bucket = Memory::new(Env::seeded(1)).open(&spec).await.unwrap();
+        let bucket = MemoryStore::new(Env::seeded(1)).open(&spec).await.unwrap();
         let put = async |i: u64| {
             let key = Resource::parse(&format!("seat:{i}")).unwrap();
-            let put = bucket.put(key.key(), Write::Removal, Expect::Any).await.unwrap();
-            assert!(matches!(put, Put::Stored(_)));
+            let put = bucket.put(key.key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
+            assert!(matches!(put, PutAnswer::Stored(_)));
         };
         for i in 0..KEYS_MAX {
             put(i).await;
         }
-        let filter = Class::seat().filter();
+        let filter = KeyClass::seat().filter();
         let by = bucket.deadline();
         let listed = bucket.list(&filter, &ReadConsistency::Leader, by).await.unwrap();
         assert_eq!(listed.entries, [], "markers count, and are not listed");
@@ -425,16 +432,19 @@ mod tests {
     #[tokio::test]
     async fn a_pass_alone_misses_what_is_rewritten_ahead_of_it() {
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
-        let bucket = Memory::new(Env::seeded(1)).open(&spec).await.unwrap();
+        let bucket = MemoryStore::new(Env::seeded(1)).open(&spec).await.unwrap();
         let keys: Vec<Key> = (0..3).map(|i| Resource::parse(&format!("seat:{i}")).unwrap().key().clone()).collect();
         let put = async |key: &Key| {
-            assert!(matches!(bucket.put(key, Write::Removal, Expect::Any).await.unwrap(), Put::Stored(_)));
+            assert!(matches!(
+                bucket.put(key, WriteContent::Removal, ExpectedRevision::Any).await.unwrap(),
+                PutAnswer::Stored(_)
+            ));
         };
         for key in &keys {
             put(key).await;
         }
         let by = bucket.deadline();
-        let mut pass = bucket.pass(&Class::seat().filter(), Values::With, by).await.unwrap();
+        let mut pass = bucket.scan_keys(&KeyClass::seat().filter(), ScanValues::With, by).await.unwrap();
         put(&keys[2]).await;
         let mut delivered = Vec::new();
         while delivered.is_empty() || delivered.last() != Some(&0) {

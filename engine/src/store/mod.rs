@@ -5,8 +5,8 @@
 //!
 //! | job | modules |
 //! | --- | --- |
-//! | backends | [`nats`], [`memory`] |
-//! | decorators of a backend | [`counting`], [`faulty`] |
+//! | backends | [`nats`], [`memory`], and [`any`] for either |
+//! | decorators of a backend | [`counting`], and `faulty` for tests |
 //! | change one record | [`create`], [`replace`], [`modify`], [`remove`], with `settle.rs` for a write in doubt |
 //! | read many records | [`listing`] |
 //! | follow changes | [`watch`], and [`follow`], which reopens a watch |
@@ -15,9 +15,11 @@
 //!
 //! Uses [`crate::jetstream`]. Tests: in this file, and `tests/tests/contract.rs`.
 
+pub mod any;
 pub mod bulk;
 pub mod counting;
 pub mod create;
+#[cfg(feature = "simulation")]
 pub mod faulty;
 pub mod follow;
 mod lineage;
@@ -27,7 +29,7 @@ pub mod modify;
 pub mod nats;
 mod notes;
 mod opening;
-pub(crate) mod operation;
+pub mod operation;
 pub mod outcome;
 pub mod remove;
 pub mod replace;
@@ -35,6 +37,7 @@ pub mod replace;
 mod scripted;
 pub mod sealing;
 mod settle;
+mod slot_bucket;
 pub mod sweep;
 pub mod watch;
 
@@ -43,11 +46,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Unknown};
-pub use coordproto::api::Refusal;
-use coordproto::api::ages::Ages;
-use coordproto::attempt::Trail;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
+use coordproto::attempt::AttemptTrail;
+pub use coordproto::jetstream::WriteRefusal;
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{FullScan, KeyIndex, KeyVersion, StreamHead, StreamState, StreamTail};
 use coordproto::record::token_base::TermState;
 use coordproto::slot::Slot;
 use futures_util::future::Either;
@@ -56,16 +59,17 @@ use jiff::Timestamp;
 
 use crate::broadcast::Broadcast;
 use crate::bursts::Bursts;
-use crate::election;
 use crate::env::{Env, Instant};
+use crate::failover;
 use crate::jetstream::Jetstream;
-pub use crate::jetstream::{Asked, Values};
+pub use crate::jetstream::{IncomingRequest, ScanValues};
 pub use listing::full_scan::FullScanPolicy;
 pub(crate) use modify::ROUNDS;
-pub use notes::Notes;
+pub use notes::BucketNotes;
 pub use opening::{BucketSpec, NAME_BYTES_MAX, OpenError};
 pub(crate) use settle::{back_off, write_once, write_over};
-pub use watch::Watch;
+pub use slot_bucket::SlotBucket;
+pub use watch::BucketWatch;
 
 /// The largest value in bytes on any broker. A broker's default message limit is 1 MiB, headers included.
 pub const VALUE_BYTES_MAX: usize = (1 << 20) - 1024;
@@ -80,7 +84,7 @@ fn value_bytes_max(max_payload: usize) -> usize {
 
 /// The content of a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Write {
+pub enum WriteContent {
     /// A value.
     Value(Bytes),
     /// A removal marker. The key then reads as absent.
@@ -89,7 +93,7 @@ pub enum Write {
 
 /// The condition of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expect {
+pub enum ExpectedRevision {
     /// None: the last write wins.
     Any,
     /// The key's newest revision, markers included, must be this one; 0 means that it has none.
@@ -99,17 +103,17 @@ pub enum Expect {
 /// The definite answer to a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "a write that met a conflict is not stored"]
-pub enum Put {
+pub enum PutAnswer {
     /// Stored under this revision.
     Stored(u64),
     /// A conflict: the key has this version, which may be a removal marker, or none. After a refusal by a deposed leader, the
     /// version can be this very write. If the record does not name its writer, use [`create`], [`replace`] or [`modify`].
-    Conflict(Option<Version>),
+    Conflict(Option<KeyVersion>),
 }
 
 /// The condition that a backend sends with a write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Condition {
+pub struct WriteCondition {
     /// The revision that the write replaces, 0 for none.
     pub over: u64,
     /// The attempt id and its history, see [`coordproto::attempt`].
@@ -118,27 +122,27 @@ pub struct Condition {
 
 /// A backend's reply to one copy of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sent {
+pub enum SendReply {
     /// Stored under this revision.
     Stored(u64),
     /// The member that replied refused it. Another may have stored it.
-    Refused(Refusal),
+    Refused(WriteRefusal),
 }
 
 /// A key's newest version, with the attempts that wrote it and its predecessors.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Last {
+pub struct NewestVersion {
     /// The version.
-    pub version: Version,
+    pub version: KeyVersion,
     /// The attempts that it names. A writer in doubt looks for its own there.
-    pub trail: Trail,
+    pub trail: AttemptTrail,
 }
 
 /// A listing: every key that was live throughout it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listing {
     /// The live keys, sorted and without duplicates.
-    pub entries: Vec<(Key, Version)>,
+    pub entries: Vec<(Key, KeyVersion)>,
     /// The broker's clock at an instant during the call, also after an old barrier.
     pub clock: Timestamp,
     /// The stream's last sequence at an instant inside the listing. Every live key of that state is included.
@@ -175,7 +179,7 @@ pub struct Barrier {
 
 /// The reply to a batched direct get.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Copy {
+pub enum BatchRead {
     /// All requested records.
     Whole(ReplicaSnapshot),
     /// More than one reply carries. Request fewer keys.
@@ -187,18 +191,18 @@ pub enum Copy {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaSnapshot {
     /// Each key once.
-    pub entries: Vec<(Key, Version)>,
+    pub entries: Vec<(Key, KeyVersion)>,
     /// The member's last sequence; `None` when it holds none of the names, because that reply omits it.
     pub last_seq: Option<u64>,
 }
 
 /// One record that a scan delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delivery {
+pub struct ScannedRecord {
     /// Its key; `None` for a barrier, and for a key of another writer's format.
     pub key: Option<Key>,
     /// The record's version.
-    pub version: Version,
+    pub version: KeyVersion,
     /// How many records the broker expects to deliver after it. This can reach 0 too early while records are rewritten.
     pub pending: u64,
 }
@@ -214,7 +218,7 @@ pub trait KeyScan: Send + 'static {
     /// # Errors
     /// Unknown at the deadline, after which the scan continues; or when deliveries may have been missed, after which it is
     /// over.
-    fn next(&mut self, by: Instant) -> impl Future<Output = Result<Delivery, Unknown>> + Send;
+    fn next(&mut self, by: Instant) -> impl Future<Output = Result<ScannedRecord, Unknown>> + Send;
 
     /// Ends the scan, and waits until the broker has deleted its consumer. A dropped scan ends without that confirmation.
     ///
@@ -249,8 +253,12 @@ pub trait Bucket: Clone + Send + Sync + 'static {
 
     /// A key's newest version, from a member that believes it is the stream's leader. A version older than `at_least` is stale,
     /// and this waits for another member.
-    fn last(&self, key: &Key, at_least: u64, by: Instant)
-    -> impl Future<Output = Result<Option<Last>, Unknown>> + Send;
+    fn last(
+        &self,
+        key: &Key,
+        at_least: u64,
+        by: Instant,
+    ) -> impl Future<Output = Result<Option<NewestVersion>, Unknown>> + Send;
 
     /// A key's newest revision, 0 for none, from a member that believes it is the leader. On NATS this is a probe, which
     /// costs less than [`Bucket::last`]. The reply is not checked against what this process has seen.
@@ -266,19 +274,19 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     fn send(
         &self,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> impl Future<Output = Result<Sent, Error>> + Send;
+    ) -> impl Future<Output = Result<SendReply, Error>> + Send;
 
     /// Purges a key up to a revision, without a marker. A later revision stays. Returns how many revisions were removed.
     fn purge(&self, key: &Key, through: u64) -> impl Future<Output = Result<u64, Unknown>> + Send;
 
-    /// Purges what a filter selects, up to a revision. With [`Filter::every`], the bucket's next revision is above `through`.
+    /// Purges what a filter selects, up to a revision. With [`KeyFilter::every`], the bucket's next revision is above `through`.
     ///
     /// # Errors
     /// [`Cause::NoResponders`] if the store cannot do it; otherwise unknown.
-    fn purge_all(&self, _filter: &Filter, _through: u64) -> impl Future<Output = Result<(), Unknown>> + Send {
+    fn purge_all(&self, _filter: &KeyFilter, _through: u64) -> impl Future<Output = Result<(), Unknown>> + Send {
         std::future::ready(Err(Unknown::settled("purge", self.name(), Cause::NoResponders)))
     }
 
@@ -286,7 +294,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Cause::NoResponders`] if the store cannot do it; otherwise unknown.
-    fn raise_age(&self, _ages: Ages) -> impl Future<Output = Result<(), Unknown>> + Send {
+    fn raise_age(&self, _ages: BucketAges) -> impl Future<Output = Result<(), Unknown>> + Send {
         std::future::ready(Err(Unknown::settled("raise age", self.name(), Cause::NoResponders)))
     }
 
@@ -294,21 +302,21 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// Unknown without a leader, for more keys than [`coordproto::listing::KEYS_MAX`], or for a stale reply.
-    fn index(&self, filter: &Filter, by: Instant) -> impl Future<Output = Result<Index, Unknown>> + Send;
+    fn index(&self, filter: &KeyFilter, by: Instant) -> impl Future<Output = Result<KeyIndex, Unknown>> + Send;
 
     /// As [`Bucket::index`], with further requests for more keys. It names every key that existed throughout the call.
     ///
     /// # Errors
     /// As [`Bucket::index`]. The limit is [`coordproto::listing::PAGED_KEYS_MAX`] if the store has pages.
-    fn paged_index(&self, filter: &Filter, by: Instant) -> impl Future<Output = Result<Index, Unknown>> + Send {
+    fn paged_index(&self, filter: &KeyFilter, by: Instant) -> impl Future<Output = Result<KeyIndex, Unknown>> + Send {
         self.index(filter, by)
     }
 
     /// Starts a scan of the keys that a filter selects.
-    fn pass(
+    fn scan_keys(
         &self,
-        filter: &Filter,
-        values: Values,
+        filter: &KeyFilter,
+        values: ScanValues,
         by: Instant,
     ) -> impl Future<Output = Result<Self::KeyScan, Unknown>> + Send;
 
@@ -317,22 +325,22 @@ pub trait Bucket: Clone + Send + Sync + 'static {
 
     /// A batched direct get: one member's records under these keys and filters at one instant. One request, without a leader or a consumer. The member
     /// may be stale, and may lack live keys.
-    fn copy(&self, names: &[&str], by: Instant) -> impl Future<Output = Result<Copy, Unknown>> + Send;
+    fn read_batch(&self, names: &[&str], by: Instant) -> impl Future<Output = Result<BatchRead, Unknown>> + Send;
 
     /// A full scan: all records of one member, and the leader's state of the stream afterwards. It takes one request for every
     /// 4 MiB. The member may be stale; [`FullScan::whole`] checks the result.
     ///
     /// # Errors
     /// Unknown when it does not finish by the deadline.
-    fn drain(&self, by: Instant) -> impl Future<Output = Result<FullScan, Unknown>> + Send;
+    fn scan_all(&self, by: Instant) -> impl Future<Output = Result<FullScan, Unknown>> + Send;
 
     /// The stream's state from its leader, the broker's clock included: one request, without keys.
     ///
     /// # Errors
     /// As [`Bucket::index`].
-    fn standing(&self, by: Instant) -> impl Future<Output = Result<StreamState, Unknown>> + Send;
+    fn stream_state(&self, by: Instant) -> impl Future<Output = Result<StreamState, Unknown>> + Send;
 
-    /// As [`Bucket::standing`], with the term of the leader that replied.
+    /// As [`Bucket::stream_state`], with the term of the leader that replied.
     ///
     /// # Errors
     /// As [`Bucket::index`].
@@ -346,17 +354,15 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         async { Ok(()) }
     }
 
-    /// Whether the bucket's settings allow [`Bucket::tail`], and so also [`Bucket::copy`].
-    fn reads_by_sequence(&self) -> bool {
-        false
-    }
+    /// Whether the bucket's settings allow [`Bucket::tail`], and so also [`Bucket::read_batch`].
+    fn reads_by_sequence(&self) -> bool;
 
-    /// As [`Bucket::standing`], with the first sequence, the size and the leader, which a reader by sequence needs. `None`,
+    /// As [`Bucket::stream_state`], with the first sequence, the size and the leader, which a reader by sequence needs. `None`,
     /// without a request, unless [`Bucket::reads_by_sequence`].
     ///
     /// # Errors
     /// As [`Bucket::index`].
-    fn head(&self, _by: Instant) -> impl Future<Output = Result<Option<Head>, Unknown>> + Send {
+    fn head(&self, _by: Instant) -> impl Future<Output = Result<Option<StreamHead>, Unknown>> + Send {
         std::future::ready(Ok(None))
     }
 
@@ -367,11 +373,11 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// [`Cause::NoResponders`] if the bucket cannot be read by sequence; otherwise unknown.
     fn tail(
         &self,
-        filter: &Filter,
+        filter: &KeyFilter,
         after: u64,
         most: usize,
         by: Instant,
-    ) -> impl Future<Output = Result<Tail, Unknown>> + Send {
+    ) -> impl Future<Output = Result<StreamTail, Unknown>> + Send {
         let _unused = (filter, after, most, by);
         std::future::ready(Err(Unknown::settled("tail", self.name(), Cause::NoResponders)))
     }
@@ -381,8 +387,13 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// As [`Bucket::tail`].
-    fn page_after(&self, after: u64, most: usize, by: Instant) -> impl Future<Output = Result<Tail, Unknown>> + Send {
-        async move { self.tail(&Filter::every(), after, most, by).await }
+    fn page_after(
+        &self,
+        after: u64,
+        most: usize,
+        by: Instant,
+    ) -> impl Future<Output = Result<StreamTail, Unknown>> + Send {
+        async move { self.tail(&KeyFilter::every(), after, most, by).await }
     }
 
     /// As [`Bucket::tail`] of all keys, for a reader that needs the sequences up to `last`. The records may come from several
@@ -396,13 +407,13 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         _last: u64,
         most: usize,
         by: Instant,
-    ) -> impl Future<Output = Result<Tail, Unknown>> + Send {
-        async move { self.tail(&Filter::every(), after, most, by).await }
+    ) -> impl Future<Output = Result<StreamTail, Unknown>> + Send {
+        async move { self.tail(&KeyFilter::every(), after, most, by).await }
     }
 
     /// Gives the bucket's first pages to `take`, where that is faster than [`Bucket::page_after`]. It may stop after any page, or
     /// give none. `pending` is an estimate, so the caller always continues with `page_after`.
-    fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) -> impl Future<Output = ()> + Send {
+    fn first_pages(&self, take: &mut (dyn FnMut(StreamTail) + Send), by: Instant) -> impl Future<Output = ()> + Send {
         let _unused = (take, by);
         std::future::ready(())
     }
@@ -420,7 +431,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     ///
     /// # Errors
     /// Unknown without a connection.
-    fn serve(&self, _name: &str) -> impl Future<Output = Result<BoxStream<'static, Asked>, Unknown>> + Send {
+    fn serve(&self, _name: &str) -> impl Future<Output = Result<BoxStream<'static, IncomingRequest>, Unknown>> + Send {
         std::future::ready(Ok(stream::pending().boxed()))
     }
 
@@ -430,21 +441,21 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     }
 
     /// What this process remembers about the bucket. All clones share it.
-    fn notes(&self) -> &Notes;
+    fn notes(&self) -> &BucketNotes;
 
     /// A key's newest version: a value, a removal marker, or `None`. It comes from the stream's leader, and is never older than
     /// a version that this process has seen, unless the store has lost that one.
-    fn read(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
+    fn read(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<KeyVersion>, Unknown>> + Send {
         async move { Ok(self.find(key, by).await?.map(|last| last.version)) }
     }
 
     /// As [`Bucket::read`], for a key that is usually absent. An absent key costs less, and a present one a second request.
-    fn read_rare(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
+    fn read_rare(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<KeyVersion>, Unknown>> + Send {
         async move {
-            if self.notes().revision(key) == 0 && !election::needs_quorum() {
+            if self.notes().revision(key) == 0 && !failover::needs_quorum() {
                 match self.revision(key, by).await {
                     Ok(0) => return Ok(None),
-                    Err(unknown) if !election::should_retry(self.env(), &unknown) => return Err(unknown),
+                    Err(unknown) if !failover::should_retry(self.env(), &unknown) => return Err(unknown),
                     Ok(_) | Err(_) => {}
                 }
             }
@@ -452,9 +463,9 @@ pub trait Bucket: Clone + Send + Sync + 'static {
         }
     }
 
-    /// As [`Bucket::read`], with the data that a change needs, see [`modify::Begin::Found`].
-    fn find(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<Last>, Unknown>> + Send {
-        if election::needs_quorum() && self.replicas() > 1 {
+    /// As [`Bucket::read`], with the data that a change needs, see [`modify::FirstRequest::Found`].
+    fn find(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<NewestVersion>, Unknown>> + Send {
+        if failover::needs_quorum() && self.replicas() > 1 {
             Either::Left(Box::pin(settle::read_newest_by_quorum(self, key, by)))
         } else {
             Either::Right(settle::read_newest(self, key, 0, by))
@@ -466,17 +477,22 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// # Errors
     /// A value above [`Bucket::value_bytes_max`], before anything is sent; or unknown, which says whether the write may still
     /// be stored.
-    fn put(&self, key: &Key, write: Write, expect: Expect) -> impl Future<Output = Result<Put, Error>> + Send {
+    fn put(
+        &self,
+        key: &Key,
+        write: WriteContent,
+        expect: ExpectedRevision,
+    ) -> impl Future<Output = Result<PutAnswer, Error>> + Send {
         settle::put(self, key, write, expect)
     }
 
-    /// The broker's clock, from [`Bucket::standing`] with the default deadline.
+    /// The broker's clock, from [`Bucket::stream_state`] with the default deadline.
     fn clock(&self) -> impl Future<Output = Result<Timestamp, Unknown>> + Send {
-        async { Ok(self.standing(self.deadline()).await?.clock) }
+        async { Ok(self.stream_state(self.deadline()).await?.clock) }
     }
 
     /// [`Bucket::read`] with the default deadline.
-    fn get(&self, key: &Key) -> impl Future<Output = Result<Option<Version>, Unknown>> + Send {
+    fn get(&self, key: &Key) -> impl Future<Output = Result<Option<KeyVersion>, Unknown>> + Send {
         self.read(key, self.deadline())
     }
 
@@ -487,7 +503,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// describes the strategies.
     fn list(
         &self,
-        filter: &Filter,
+        filter: &KeyFilter,
         consistency: &ReadConsistency,
         by: Instant,
     ) -> impl Future<Output = Result<Listing, Unknown>> + Send {
@@ -498,20 +514,20 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// included, and keys without a version are left out. Any up-to-date member replies, for a thousand keys at once.
     fn since(
         &self,
-        filter: &Filter,
+        filter: &KeyFilter,
         keys: &[Key],
         seq: u64,
         by: Instant,
-    ) -> impl Future<Output = Result<Vec<(Key, Version)>, Unknown>> + Send {
+    ) -> impl Future<Output = Result<Vec<(Key, KeyVersion)>, Unknown>> + Send {
         listing::batches::read_since(self, filter, keys, seq, by)
     }
 
     /// A listing certified by the leader, then the changes after it, from the same scan.
     fn watch(
         &self,
-        filter: &Filter,
+        filter: &KeyFilter,
         by: Instant,
-    ) -> impl Future<Output = Result<Watch<Self::KeyScan>, Unknown>> + Send {
+    ) -> impl Future<Output = Result<BucketWatch<Self::KeyScan>, Unknown>> + Send {
         watch::watch(self, filter, by)
     }
 
@@ -545,6 +561,18 @@ pub trait Store: Clone + Send + Sync + 'static {
         opening::open_or_create(self, slot, spec)
     }
 
+    /// As [`Store::open_or_create`], with the counts of the slot's operations.
+    ///
+    /// # Errors
+    /// As [`Store::open_or_create`].
+    fn open_slot(
+        &self,
+        slot: &'static Slot,
+        spec: &BucketSpec,
+    ) -> impl Future<Output = Result<SlotBucket<Self::Bucket>, OpenError>> + Send {
+        async move { Ok(SlotBucket::of_opened(slot, self.open_or_create(slot, spec).await?)) }
+    }
+
     /// Messages to every process that uses this store.
     fn broadcast(&self) -> Broadcast {
         Broadcast::memory()
@@ -565,10 +593,10 @@ pub trait Store: Clone + Send + Sync + 'static {
 ///
 /// # Errors
 /// A value above [`Bucket::value_bytes_max`], with its record and its size.
-pub fn check_value<B: Bucket>(bucket: &B, key: &Key, write: &Write) -> Result<(), BadArgument> {
+pub fn check_value<B: Bucket>(bucket: &B, key: &Key, write: &WriteContent) -> Result<(), BadArgument> {
     match write {
-        Write::Value(value) => check_size(bucket, key, value.len()),
-        Write::Removal => Ok(()),
+        WriteContent::Value(value) => check_size(bucket, key, value.len()),
+        WriteContent::Removal => Ok(()),
     }
 }
 

@@ -6,12 +6,12 @@
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::attempt::{AttemptId, Trail};
+use coordproto::attempt::{AttemptId, AttemptTrail};
 use coordproto::key::Key;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 
 use super::settle::{ConditionalWrite, RecognisedBy, WriteOutcome, attempt_header, back_off, read_newest};
-use super::{Bucket, Last, Write};
+use super::{Bucket, NewestVersion, WriteContent};
 use crate::env::Instant;
 
 /// The most conflicts of one operation. A conflict counts only if the leader compared revisions. Refusals while another write
@@ -20,19 +20,19 @@ pub(crate) const ROUNDS: u32 = 16;
 
 /// How a change begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Begin {
+pub enum FirstRequest {
     /// With a read: two requests without conflicts, or one when there is nothing to write.
     Reading,
     /// As if the key had no value: one request if that is true. The decision must then be a write, because only a write detects
     /// an existing value.
     Writing,
     /// With a version that was already read.
-    Found(Option<Last>),
+    Found(Option<NewestVersion>),
 }
 
 /// The decision about a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step<T, W = Write> {
+pub enum ModifyStep<T, W = WriteContent> {
     /// Store this, and return this result once it is stored.
     Put(W, T),
     /// Change nothing, and return this result.
@@ -50,11 +50,11 @@ pub enum Step<T, W = Write> {
 pub async fn modify<B: Bucket, T>(
     bucket: &B,
     key: &Key,
-    begin: Begin,
+    begin: FirstRequest,
     (op, about): (&'static str, &str),
-    mut decide: impl FnMut(Option<&Bytes>) -> Result<Step<T>, Cause>,
+    mut decide: impl FnMut(Option<&Bytes>) -> Result<ModifyStep<T>, Cause>,
 ) -> Result<T, Error> {
-    let decide = |current: Option<&Version>| decide(current.and_then(|version| version.value.as_ref()));
+    let decide = |current: Option<&KeyVersion>| decide(current.and_then(|version| version.value.as_ref()));
     let changed = change(bucket, key, begin, None, decide).await;
     changed.map(|(answer, _)| answer).map_err(|error| error.during(op, about))
 }
@@ -62,13 +62,13 @@ pub async fn modify<B: Bucket, T>(
 /// The key's version after a change.
 pub(crate) struct FinalVersion {
     /// The version that the last decision was about.
-    found: Option<Last>,
+    found: Option<NewestVersion>,
     /// The write that replaced it. `None` if the decision was to keep it.
     stored: Option<StoredWrite>,
 }
 
 struct StoredWrite {
-    write: Write,
+    write: WriteContent,
     revision: u64,
     attempt: AttemptId,
 }
@@ -83,11 +83,11 @@ impl FinalVersion {
     }
 
     /// The version as a read would return it, so that the next change can begin without a read.
-    pub(crate) fn last<B: Bucket>(self, bucket: &B) -> Option<Last> {
+    pub(crate) fn last<B: Bucket>(self, bucket: &B) -> Option<NewestVersion> {
         let Some(StoredWrite { write, revision, attempt }) = self.stored else { return self.found };
         let value = match write {
-            Write::Value(value) => Some(value),
-            Write::Removal => None,
+            WriteContent::Value(value) => Some(value),
+            WriteContent::Removal => None,
         };
         // The next write must pass on the attempts that may be unsettled. Without any, it needs no text: it is enough to know
         // from which revision on the trail is complete.
@@ -96,8 +96,8 @@ impl FinalVersion {
             last.trail.others() > 0 || last.trail.attempt().is_some_and(|earlier| !bucket.notes().is_settled(earlier))
         });
         let text = has_unsettled_attempts.then(|| attempt_header(bucket, self.found.as_ref(), attempt).into());
-        let version = Version { revision, written: bucket.env().wall(), value };
-        Some(Last { version, trail: Trail { over: Some(complete_from), text } })
+        let version = KeyVersion { revision, written: bucket.env().wall(), value };
+        Some(NewestVersion { version, trail: AttemptTrail { over: Some(complete_from), text } })
     }
 }
 
@@ -108,25 +108,25 @@ impl FinalVersion {
 pub(crate) async fn change<B: Bucket, T>(
     bucket: &B,
     key: &Key,
-    begin: Begin,
+    begin: FirstRequest,
     retry_until: Option<Instant>,
-    mut decide: impl FnMut(Option<&Version>) -> Result<Step<T>, Cause>,
+    mut decide: impl FnMut(Option<&KeyVersion>) -> Result<ModifyStep<T>, Cause>,
 ) -> Result<(T, FinalVersion), Error> {
     let by = retry_until.unwrap_or_else(|| bucket.deadline());
     let unknown = |cause| Error::from(Unknown::settled("change", key.as_str(), cause));
     let mut found = match begin {
-        Begin::Reading if retry_until.is_some() => read_with_retries(bucket, key, by).await?,
-        Begin::Reading => read_newest(bucket, key, 0, by).await?,
-        Begin::Writing => None,
-        Begin::Found(found) => found,
+        FirstRequest::Reading if retry_until.is_some() => read_with_retries(bucket, key, by).await?,
+        FirstRequest::Reading => read_newest(bucket, key, 0, by).await?,
+        FirstRequest::Writing => None,
+        FirstRequest::Found(found) => found,
     };
     let mut rounds = 0;
     let mut conflicts = 0;
     while rounds < ROUNDS || retry_until.is_some() {
         let current = found.as_ref().map(|last| &last.version);
         let (write, answer) = match decide(current).map_err(unknown)? {
-            Step::Put(write, answer) => (write, answer),
-            Step::Keep(answer) => return Ok((answer, FinalVersion { found, stored: None })),
+            ModifyStep::Put(write, answer) => (write, answer),
+            ModifyStep::Keep(answer) => return Ok((answer, FinalVersion { found, stored: None })),
         };
         let outcome = ConditionalWrite {
             bucket,
@@ -155,7 +155,7 @@ pub(crate) async fn change<B: Bucket, T>(
 }
 
 /// Reads again while there is no leader or no connection, until `by`.
-async fn read_with_retries<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<Last>, Unknown> {
+async fn read_with_retries<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
     for waits in 0.. {
         match read_newest(bucket, key, 0, by).await {
             Err(unknown) if !unknown.cause.is_final() && bucket.env().now() < by => {
@@ -173,8 +173,8 @@ mod tests {
     use futures_util::future::join_all;
 
     use super::super::VALUE_BYTES_MAX;
-    use super::super::faulty::{Fault, Verb};
-    use super::super::scripted::{Scripted, unknown};
+    use super::super::faulty::{BucketVerb, Fault};
+    use super::super::scripted::{ScriptedBucket, unknown};
     use super::*;
 
     fn number(value: Option<&Bytes>) -> Result<u64, Cause> {
@@ -182,31 +182,31 @@ mod tests {
         std::str::from_utf8(value).unwrap().parse().map_err(|_| Cause::Undecodable("not a number".into()))
     }
 
-    async fn add(b: &Scripted, begin: Begin, most: u64) -> Result<Result<u64, u64>, Error> {
+    async fn add(b: &ScriptedBucket, begin: FirstRequest, most: u64) -> Result<Result<u64, u64>, Error> {
         modify(&b.faulty, &b.key, begin, ("add", "k"), |value| {
             let stands = number(value)?;
             if stands >= most {
-                return Ok(Step::Keep(Err(stands)));
+                return Ok(ModifyStep::Keep(Err(stands)));
             }
             let next = stands + 1;
-            Ok(Step::Put(Write::Value(next.to_string().into()), Ok(next)))
+            Ok(ModifyStep::Put(WriteContent::Value(next.to_string().into()), Ok(next)))
         })
         .await
     }
 
-    async fn stands(b: &Scripted) -> u64 {
+    async fn stands(b: &ScriptedBucket) -> u64 {
         number(b.stands().await.as_ref()).unwrap()
     }
 
     #[tokio::test]
     async fn modify_is_decided_by_what_stands_whichever_way_it_begins() {
-        for begin in [Begin::Reading, Begin::Writing] {
-            let b = Scripted::new().await;
+        for begin in [FirstRequest::Reading, FirstRequest::Writing] {
+            let b = ScriptedBucket::new().await;
             for n in 1..=3 {
                 assert_eq!(add(&b, begin.clone(), 3).await.unwrap(), Ok(n), "{begin:?}");
             }
             assert_eq!(add(&b, begin.clone(), 3).await.unwrap(), Err(3), "{begin:?}");
-            let marker = b.put(Write::Removal).await;
+            let marker = b.put(WriteContent::Removal).await;
             assert_eq!(add(&b, begin.clone(), 3).await.unwrap(), Ok(1), "{begin:?}: a marker is written over");
             assert_eq!(b.raw.purge(&b.key, marker + 1).await.unwrap(), 1);
             assert_eq!(add(&b, begin.clone(), 3).await.unwrap(), Ok(1), "{begin:?}: and so is nothing");
@@ -215,8 +215,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn modify_by_many_at_once_counts_each_once() {
-        let b = Scripted::new().await;
-        let told = join_all((0..8).map(|_| add(&b, Begin::Reading, 5))).await;
+        let b = ScriptedBucket::new().await;
+        let told = join_all((0..8).map(|_| add(&b, FirstRequest::Reading, 5))).await;
         let mut done: Vec<u64> = told.iter().filter_map(|told| told.as_ref().unwrap().ok()).collect();
         done.sort_unstable();
         assert_eq!((done, stands(&b).await), (vec![1, 2, 3, 4, 5], 5), "{told:?}");
@@ -224,13 +224,14 @@ mod tests {
 
     #[tokio::test]
     async fn modify_without_an_answer_is_unknown() {
-        let b = Scripted::new().await;
-        b.befalls(Verb::Put, [Fault::DropReply]);
-        let unanswered = unknown(add(&b, Begin::Reading, 9).await);
+        let b = ScriptedBucket::new().await;
+        b.befalls(BucketVerb::Put, [Fault::DropReply]);
+        let unanswered = unknown(add(&b, FirstRequest::Reading, 9).await);
         assert_eq!((unanswered.op, &*unanswered.resource, unanswered.landing), ("add", "k", Landing::InFlight));
         assert_eq!(stands(&b).await, 1);
-        for (begin, landing) in [(Begin::Reading, Landing::Settled), (Begin::Writing, Landing::InFlight)] {
-            b.befalls(Verb::Read, [Fault::DropReply]);
+        for (begin, landing) in [(FirstRequest::Reading, Landing::Settled), (FirstRequest::Writing, Landing::InFlight)]
+        {
+            b.befalls(BucketVerb::Read, [Fault::DropReply]);
             assert_eq!(unknown(add(&b, begin, 9).await).landing, landing);
         }
         assert_eq!(stands(&b).await, 1);
@@ -238,41 +239,41 @@ mod tests {
 
     #[tokio::test]
     async fn modify_of_an_unreadable_value_leaves_it_alone() {
-        let b = Scripted::new().await;
-        b.put(Write::Value("garbage".into())).await;
-        let unread = unknown(add(&b, Begin::Writing, 9).await);
+        let b = ScriptedBucket::new().await;
+        b.put(WriteContent::Value("garbage".into())).await;
+        let unread = unknown(add(&b, FirstRequest::Writing, 9).await);
         assert_eq!((unread.op, unread.landing), ("add", Landing::Settled));
         assert!(matches!(unread.cause, Cause::Undecodable(_)), "{unread}");
         assert_eq!(b.stands().await.as_deref(), Some(&b"garbage"[..]));
     }
 
-    async fn close(b: &Scripted) -> Result<Option<u64>, Error> {
-        modify(&b.faulty, &b.key, Begin::Reading, ("close", "k"), |value| match value {
-            None => Ok(Step::Keep(None)),
-            some => Ok(Step::Put(Write::Removal, Some(number(some)?))),
+    async fn close(b: &ScriptedBucket) -> Result<Option<u64>, Error> {
+        modify(&b.faulty, &b.key, FirstRequest::Reading, ("close", "k"), |value| match value {
+            None => Ok(ModifyStep::Keep(None)),
+            some => Ok(ModifyStep::Put(WriteContent::Removal, Some(number(some)?))),
         })
         .await
     }
 
     #[tokio::test(start_paused = true)]
     async fn modify_never_decides_on_an_answer_older_than_what_was_seen() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         for n in [1, 2] {
-            b.put(Write::Value(n.to_string().into())).await;
+            b.put(WriteContent::Value(n.to_string().into())).await;
             b.faulty.get(&b.key).await.unwrap();
         }
-        b.befalls(Verb::Read, [Fault::Stale]);
-        assert_eq!(add(&b, Begin::Reading, 9).await.unwrap(), Ok(3));
-        b.befalls(Verb::Read, [Fault::Before]);
+        b.befalls(BucketVerb::Read, [Fault::Stale]);
+        assert_eq!(add(&b, FirstRequest::Reading, 9).await.unwrap(), Ok(3));
+        b.befalls(BucketVerb::Read, [Fault::Before]);
         assert_eq!(close(&b).await.unwrap(), Some(3), "nothing stood there, a member said");
         assert_eq!(close(&b).await.unwrap(), None);
     }
 
     #[tokio::test]
     async fn modify_to_a_value_too_large_is_refused() {
-        let b = Scripted::new().await;
-        let refused = modify(&b.faulty, &b.key, Begin::Reading, ("add", "k"), |_| {
-            Ok(Step::Put(Write::Value(vec![0; VALUE_BYTES_MAX + 1].into()), ()))
+        let b = ScriptedBucket::new().await;
+        let refused = modify(&b.faulty, &b.key, FirstRequest::Reading, ("add", "k"), |_| {
+            Ok(ModifyStep::Put(WriteContent::Value(vec![0; VALUE_BYTES_MAX + 1].into()), ()))
         });
         assert!(matches!(refused.await, Err(Error::BadArgument(_))));
     }

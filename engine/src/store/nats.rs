@@ -1,6 +1,6 @@
 //! The store on NATS JetStream: a bucket is a stream `KV_<bucket>` that keeps one revision per key.
 //!
-//! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and [`Bucket::copy`] is a batched direct get.
+//! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and [`Bucket::read_batch`] is a batched direct get.
 //!
 //! Uses [`crate::jetstream`]. Tests: `tests/tests/contract.rs`.
 
@@ -20,14 +20,16 @@ use std::time::Duration;
 use async_nats::Subject;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::api;
-use coordproto::api::ages::{Ages, change_age};
-use coordproto::api::info::ReplicaState;
-use coordproto::api::lasting::{Lasting, NO_JETSTREAM, NOT_CLUSTERED};
-use coordproto::api::requests::{Storage, StreamConfig};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version};
-use coordproto::record::token_base::{Term, TermState};
+use coordproto::jetstream as api;
+use coordproto::jetstream::ages::{BucketAges, change_age};
+use coordproto::jetstream::info::ReplicaState;
+use coordproto::jetstream::lasting::{LastingRefusal, NO_JETSTREAM, NOT_CLUSTERED};
+use coordproto::jetstream::requests::{StorageType, StreamConfig};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{
+    FullScan, KEYS_MAX, KeyIndex, KeyVersion, StreamHead, StreamOrigin, StreamState, StreamTail,
+};
+use coordproto::record::token_base::{LeaderTerm, TermState};
 use coordproto::slot::{EPOCHS, Slot};
 use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
@@ -41,15 +43,15 @@ pub use self::size::BucketSize;
 use super::listing::key_scan::CONSUMER_DELETE_TIMEOUT;
 use super::opening::check_stream;
 use super::{
-    Asked, Bucket, BucketSpec, Condition, Copy, Last, Notes, OpenError, ReplicaSnapshot, Sent, Store, Values, Write,
-    check_size, check_value,
+    BatchRead, Bucket, BucketNotes, BucketSpec, IncomingRequest, NewestVersion, OpenError, ReplicaSnapshot, ScanValues,
+    SendReply, Store, WriteCondition, WriteContent, check_size, check_value,
 };
 use crate::backoff::Backoff;
 use crate::broadcast::{Broadcast, domain_token};
 use crate::bursts::Bursts;
-use crate::election;
 use crate::env::{Env, Instant};
-use crate::jetstream::{self, BatchGet, Jetstream, Record, Tombstone};
+use crate::failover;
+use crate::jetstream::{self, BatchGet, Jetstream, MarkerKind, StreamRecord};
 
 /// How long opening a bucket may take. A new cluster must first elect leaders.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,9 +66,9 @@ const STREAM_NOT_FOUND: Cause = Cause::Unavailable { code: 404, err_code: 10059 
 
 /// A store over one connection.
 #[derive(Clone)]
-pub struct Nats {
+pub struct NatsStore {
     jetstream: Jetstream,
-    storage: Storage,
+    storage: StorageType,
     /// Limits concurrent stream creations. Each needs a decision of the meta leader and then its own election.
     creations: Arc<Semaphore>,
     /// The size of each limited bucket in bytes, by the name of its slot.
@@ -80,10 +82,10 @@ pub struct Nats {
     domain: Arc<OnceLock<Option<String>>>,
 }
 
-impl Nats {
+impl NatsStore {
     /// The store over `jetstream`. New buckets are kept on `storage`.
-    pub fn new(jetstream: Jetstream, storage: Storage) -> Nats {
-        Nats {
+    pub fn new(jetstream: Jetstream, storage: StorageType) -> NatsStore {
+        NatsStore {
             jetstream,
             storage,
             creations: Arc::new(Semaphore::new(CONCURRENT_CREATIONS)),
@@ -96,23 +98,23 @@ impl Nats {
     }
 
     /// Limits the buckets of these slots to these sizes in bytes.
-    pub(crate) fn sized(self, sizes: BTreeMap<&'static str, u64>) -> Nats {
-        Nats { sizes: Arc::new(sizes), ..self }
+    pub(crate) fn sized(self, sizes: BTreeMap<&'static str, u64>) -> NatsStore {
+        NatsStore { sizes: Arc::new(sizes), ..self }
     }
 
     /// Creates no bucket of the fleet with this prefix. The opening of a missing one waits for another process.
-    pub(crate) fn joining(self, prefix: &str) -> Nats {
-        Nats { foreign_prefix: Some(format!("{prefix}_").into()), ..self }
+    pub(crate) fn joining(self, prefix: &str) -> NatsStore {
+        NatsStore { foreign_prefix: Some(format!("{prefix}_").into()), ..self }
     }
 
     /// Lets a server outside a cluster keep one replica of each bucket.
-    pub(crate) fn accepting_lone_server(self) -> Nats {
-        Nats { accepts_lone_server: true, ..self }
+    pub(crate) fn accepting_lone_server(self) -> NatsStore {
+        NatsStore { accepts_lone_server: true, ..self }
     }
 
     /// Uses these names in its errors.
-    pub(crate) fn naming(self, setting_names: &'static SettingNames) -> Nats {
-        Nats { setting_names, ..self }
+    pub(crate) fn naming(self, setting_names: &'static SettingNames) -> NatsStore {
+        NatsStore { setting_names, ..self }
     }
 
     fn domain(&self) -> Option<&str> {
@@ -145,10 +147,10 @@ impl Nats {
         self.bucket(name, &config, &info).map(Some)
     }
 
-    fn bucket(&self, name: &str, config: &StreamConfig, info: &api::Info) -> Result<NatsBucket, Unknown> {
+    fn bucket(&self, name: &str, config: &StreamConfig, info: &api::StreamInfo) -> Result<NatsBucket, Unknown> {
         let domain = info.domain().map_err(|garbage| Unknown::settled("open", name, garbage.into()))?;
         self.domain.get_or_init(|| domain);
-        let mut notes = Notes::new(self.jetstream.env());
+        let mut notes = BucketNotes::new(self.jetstream.env());
         notes.distance = self.jetstream.distance().clone();
         notes.set_records(info.messages);
         notes.set_ages(info.ages(), info.last_seq);
@@ -171,7 +173,7 @@ impl Nats {
 
     /// Creates a bucket's stream if it does not exist, and waits until writes from this connection reach it. Returns the
     /// stream's configuration and description.
-    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, api::Info), OpenError> {
+    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, api::StreamInfo), OpenError> {
         let js = &self.jetstream;
         let env = self.jetstream.env();
         let stream = stream_of(&spec.name);
@@ -216,7 +218,7 @@ impl Nats {
     }
 
     /// Requests the creation of a stream. Returns the broker's refusal, if a retry cannot change it.
-    async fn create_stream(&self, spec: &BucketSpec, until: Instant) -> Result<Option<Lasting>, Unknown> {
+    async fn create_stream(&self, spec: &BucketSpec, until: Instant) -> Result<Option<LastingRefusal>, Unknown> {
         if !self.may_create(spec) {
             return Err(Unknown::settled("open", &*spec.name, STREAM_NOT_FOUND));
         }
@@ -249,7 +251,7 @@ impl Nats {
     /// its subjects. This write expects a revision of a key that has none, so the leader refuses it.
     async fn check_writes_reach_leader(&self, bucket: &str, by: Instant) -> Result<(), Unknown> {
         let subject = format!("$KV.{bucket}.{PROBE_KEY}");
-        match self.jetstream.put(&subject, jetstream::Write::at(1), Bytes::new(), by).await {
+        match self.jetstream.put(&subject, jetstream::PublishOptions::at(1), Bytes::new(), by).await {
             Ok(_refused) => Ok(()),
             Err(Error::Unknown(unknown)) => Err(unknown),
             // The headers alone exceed the broker's limit, as they would for every write.
@@ -273,11 +275,11 @@ fn age_of(config: &StreamConfig) -> Option<Duration> {
     (!config.max_age.is_zero()).then_some(config.max_age)
 }
 
-fn stream_state(info: &api::Info) -> StreamState {
+fn stream_state(info: &api::StreamInfo) -> StreamState {
     StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages }
 }
 
-impl Store for Nats {
+impl Store for NatsStore {
     type Bucket = NatsBucket;
 
     fn broadcast(&self) -> Broadcast {
@@ -335,7 +337,7 @@ impl Drop for RollbackCheckGuard {
     }
 }
 
-/// A bucket of a [`Nats`] store.
+/// A bucket of a [`NatsStore`] store.
 #[derive(Clone)]
 pub struct NatsBucket {
     jetstream: Jetstream,
@@ -351,7 +353,7 @@ pub struct NatsBucket {
     keeps_one_revision: bool,
     /// Whether its settings allow [`Bucket::tail`], which mirrors and pages need.
     reads_by_sequence: bool,
-    notes: Arc<Notes>,
+    notes: Arc<BucketNotes>,
     /// Whether a request is checking if the stream went back to an older copy.
     is_checking_rollback: Arc<AtomicBool>,
     size: Arc<parking_lot::Mutex<Option<BucketSize>>>,
@@ -364,7 +366,7 @@ impl NatsBucket {
     }
 
     /// The subject of a filter. For all keys it is the bare wildcard, for which the server has shortcuts.
-    fn filter_subject(&self, filter: &Filter) -> Subject {
+    fn filter_subject(&self, filter: &KeyFilter) -> Subject {
         if filter.as_str() == ">" { Subject::from_static(">") } else { self.subject(filter.as_str()) }
     }
 
@@ -399,14 +401,14 @@ impl NatsBucket {
             return;
         }
         let guard = RollbackCheckGuard(self.is_checking_rollback.clone());
-        if let Err(error) = self.send(&Key::barrier(), Write::Value(Bytes::new()), None, by).await {
+        if let Err(error) = self.send(&Key::barrier(), WriteContent::Value(Bytes::new()), None, by).await {
             tracing::debug!(bucket = &*self.name, %error, "stale_answers_not_explained");
         }
         drop(guard);
     }
 
     /// The leader's description of the stream, with a page of its index on request. It also updates the bucket's notes.
-    async fn info(&self, page: Option<IndexPage<'_>>, by: Instant) -> Result<Option<api::Info>, Unknown> {
+    async fn info(&self, page: Option<IndexPage<'_>>, by: Instant) -> Result<Option<api::StreamInfo>, Unknown> {
         loop {
             let work = page.map_or(Duration::ZERO, |_| self.index_work(by));
             let page = page.map(|page| (page.subject, page.offset));
@@ -437,8 +439,8 @@ impl NatsBucket {
     }
 
     /// Purges every record that is stored now. A request that arrives late spares later records.
-    pub(crate) async fn purge_all(&self) -> Result<u64, Unknown> {
-        let state = self.standing(self.deadline()).await?;
+    pub async fn purge_everything(&self) -> Result<u64, Unknown> {
+        let state = self.stream_state(self.deadline()).await?;
         if state.records == 0 {
             return Ok(0);
         }
@@ -460,11 +462,11 @@ impl NatsBucket {
     }
 
     /// As [`NatsBucket::key`] with the version, but it also accepts the key of a barrier.
-    fn entry(&self, record: Record) -> Option<(Key, Version)> {
+    fn entry(&self, record: StreamRecord) -> Option<(Key, KeyVersion)> {
         let name = record.subject.strip_prefix(&*self.prefix)?;
         let key = Key::parse(name).ok().or_else(|| Some(Key::barrier()).filter(|barrier| barrier.as_str() == name))?;
         let value = record.marker.is_none().then_some(record.value);
-        Some((key, Version { revision: record.revision, written: record.time, value }))
+        Some((key, KeyVersion { revision: record.revision, written: record.time, value }))
     }
 }
 
@@ -492,10 +494,10 @@ impl Bucket for NatsBucket {
     }
 
     fn deadline(&self) -> Instant {
-        election::deadline(self.jetstream.deadline())
+        failover::deadline(self.jetstream.deadline())
     }
 
-    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
+    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
         let subject = self.subject(key.as_str());
         let restarts = self.jetstream.restarts();
         let usual_deadline = self.jetstream.deadline();
@@ -513,8 +515,8 @@ impl Bucket for NatsBucket {
         };
         Ok(stored.map(|stored| {
             let value = stored.marker.is_none().then_some(stored.value);
-            let version = Version { revision: stored.revision, written: stored.time, value };
-            Last { version, trail: stored.trail }
+            let version = KeyVersion { revision: stored.revision, written: stored.time, value };
+            NewestVersion { version, trail: stored.trail }
         }))
     }
 
@@ -532,17 +534,23 @@ impl Bucket for NatsBucket {
         }
     }
 
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        key: &Key,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
+        by: Instant,
+    ) -> Result<SendReply, Error> {
         check_value(self, key, &write)?;
         let (value, tombstone) = match write {
-            Write::Value(value) => (value, None),
-            Write::Removal => (Bytes::new(), Some(Tombstone::Delete)),
+            WriteContent::Value(value) => (value, None),
+            WriteContent::Removal => (Bytes::new(), Some(MarkerKind::Delete)),
         };
         let (expect, attempt) = match condition {
             Some(condition) => (Some(condition.over), condition.attempt),
             None => (None, None),
         };
-        let write = jetstream::Write { expect, attempt, tombstone, ttl_s: None };
+        let write = jetstream::PublishOptions { expect, attempt, tombstone, ttl_s: None };
         let known = self.jetstream.mark(&self.stream);
         let bytes = value.len();
         let put = match self.jetstream.put(&self.subject(key.as_str()), write, value, by).await {
@@ -552,15 +560,15 @@ impl Bucket for NatsBucket {
             answer => answer?,
         };
         Ok(match put {
-            api::Put::Stored { revision, duplicate } => {
+            api::PublishVerdict::Stored { revision, duplicate } => {
                 self.loss.note_found();
                 if revision <= known.seq() && !duplicate {
                     self.jetstream.went_back(&self.stream, known.seq(), revision);
                     self.notes.lineage.lock().record_loss(known);
                 }
-                Sent::Stored(revision)
+                SendReply::Stored(revision)
             }
-            api::Put::Refused(refusal) => Sent::Refused(refusal),
+            api::PublishVerdict::Refused(refusal) => SendReply::Refused(refusal),
         })
     }
 
@@ -569,13 +577,13 @@ impl Bucket for NatsBucket {
         self.jetstream.purge(&self.stream, &subject, Some(through), self.jetstream.deadline()).await
     }
 
-    async fn purge_all(&self, filter: &Filter, through: u64) -> Result<(), Unknown> {
+    async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
         // Only with a bare wildcard does the server move the sequence.
         let subject = self.filter_subject(filter);
         self.jetstream.purge(&self.stream, &subject, Some(through), self.jetstream.deadline()).await.map(drop)
     }
 
-    async fn raise_age(&self, ages: Ages) -> Result<(), Unknown> {
+    async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
         const OP: &str = "raise age";
         let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.stream_not_found(OP))?;
         let mut config = info.config().map_err(|garbage| self.unknown(OP, garbage.into()))?;
@@ -589,15 +597,15 @@ impl Bucket for NatsBucket {
         Ok(())
     }
 
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.read_index(filter, IndexPages::One, by).await
     }
 
-    async fn paged_index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn paged_index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.read_index(filter, IndexPages::Many, by).await
     }
 
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<NatsPass, Unknown> {
+    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<NatsPass, Unknown> {
         let pass = self.jetstream.pass(&self.stream, &self.subject(filter.as_str()), values, by).await;
         let pass = pass.map_err(|unknown| self.name_loss(unknown))?;
         Ok(NatsPass { bucket: self.clone(), pass })
@@ -609,18 +617,18 @@ impl Bucket for NatsBucket {
         Ok(NatsPass { bucket: self.clone(), pass })
     }
 
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
+    async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         let subjects: Vec<Subject> = names.iter().map(|name| self.subject(name)).collect();
         match self.jetstream.last_many(&self.stream, &subjects, by).await.map_err(|unknown| self.name_loss(unknown))? {
-            BatchGet::TooMuch => Ok(Copy::TooMuch),
+            BatchGet::TooMuch => Ok(BatchRead::TooMuch),
             BatchGet::Snapshot(snapshot) => {
                 let held = snapshot.records.into_iter().filter_map(|record| self.entry(record));
-                Ok(Copy::Whole(ReplicaSnapshot { entries: held.collect(), last_seq: snapshot.last_seq }))
+                Ok(BatchRead::Whole(ReplicaSnapshot { entries: held.collect(), last_seq: snapshot.last_seq }))
             }
         }
     }
 
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
+    async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
         if !self.keeps_one_revision {
             // With several revisions per key, the server walks a fixed list, and stops at the first revision that is gone.
             return Err(self.unknown("drain", Cause::Garbage("a bucket with several revisions of a key".into())));
@@ -638,7 +646,7 @@ impl Bucket for NatsBucket {
             // The delivered records stay valid, and the broker removes the consumer by itself.
             tracing::debug!(%unknown, "scan_consumer_left_to_its_timeout");
         });
-        let after = match select(Box::pin(ended), pin!(self.standing(by))).await {
+        let after = match select(Box::pin(ended), pin!(self.stream_state(by))).await {
             Either::Left(((), after)) => after.await,
             Either::Right((after, ended)) => {
                 // Deleting the consumer needs a quorum. The scan's result does not depend on that, so do not wait.
@@ -649,7 +657,7 @@ impl Bucket for NatsBucket {
         Ok(FullScan { entries, others, last, after: after? })
     }
 
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
+    async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
         let info = self.info(None, by).await?;
         let info = info.ok_or_else(|| self.stream_not_found("info"))?;
         Ok(stream_state(&info))
@@ -658,7 +666,7 @@ impl Bucket for NatsBucket {
     async fn step_down(&self) -> Result<(), Unknown> {
         const OP: &str = "step down";
         #[derive(serde::Deserialize)]
-        struct Reply {
+        struct LeaderReply {
             #[serde(default)]
             success: bool,
         }
@@ -668,8 +676,8 @@ impl Bucket for NatsBucket {
         let subject = format!("$JS.API.STREAM.LEADER.STEPDOWN.{}", self.stream);
         let reply = self.jetstream.ask(&subject, Bytes::new(), self.deadline()).await?;
         match serde_json::from_slice(&reply) {
-            Ok(Reply { success: true }) => Ok(()),
-            Ok(Reply { success: false }) => Err(self.unknown(OP, Cause::Leaderless)),
+            Ok(LeaderReply { success: true }) => Ok(()),
+            Ok(LeaderReply { success: false }) => Err(self.unknown(OP, Cause::Leaderless)),
             Err(error) => Err(self.unknown(OP, Cause::Garbage(error.to_string().into()))),
         }
     }
@@ -690,25 +698,25 @@ impl Bucket for NatsBucket {
             // A single replica has no election. Its server draws a new id at each start.
             (server.server_name == leader).then_some(server.server_id)
         };
-        Ok(TermState { term: Term { created: info.created, leader, since }, stream: stream_state(&info) })
+        Ok(TermState { term: LeaderTerm { created: info.created, leader, since }, stream: stream_state(&info) })
     }
 
     fn reads_by_sequence(&self) -> bool {
         self.reads_by_sequence
     }
 
-    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+    async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
         if !self.reads_by_sequence {
             return Ok(None);
         }
         let info = self.info(None, by).await?.ok_or_else(|| self.stream_not_found("info"))?;
         let stream = stream_state(&info);
         let resets = self.jetstream.losses() + self.jetstream.restarts();
-        let origin = Origin::new(info.created, info.leader_since(), resets);
-        Ok(Some(Head::new(stream, info.first_seq, info.bytes(), origin)))
+        let origin = StreamOrigin::new(info.created, info.leader_since(), resets);
+        Ok(Some(StreamHead::new(stream, info.first_seq, info.bytes(), origin)))
     }
 
-    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         if !self.reads_by_sequence {
             return Err(self.unknown("tail", Cause::NoResponders));
         }
@@ -718,15 +726,15 @@ impl Bucket for NatsBucket {
         Ok(self.tail_of(records, pending))
     }
 
-    async fn tail_through(&self, after: u64, last: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn tail_through(&self, after: u64, last: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         self.read_changes(after, last, most, by).await
     }
 
-    async fn first_pages(&self, take: &mut (dyn FnMut(Tail) + Send), by: Instant) {
+    async fn first_pages(&self, take: &mut (dyn FnMut(StreamTail) + Send), by: Instant) {
         self.stream_pages(take, by).await;
     }
 
-    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         self.read_page(after, most, by).await
     }
 
@@ -734,7 +742,7 @@ impl Bucket for NatsBucket {
         self.jetstream.ask(&self.process_subject(name), message, by).await
     }
 
-    async fn serve(&self, name: &str) -> Result<BoxStream<'static, Asked>, Unknown> {
+    async fn serve(&self, name: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
         self.jetstream.serve(&self.process_subject(name)).await
     }
 
@@ -742,7 +750,7 @@ impl Bucket for NatsBucket {
         self.jetstream.may_be_lost(&self.stream, revision)
     }
 
-    fn notes(&self) -> &Notes {
+    fn notes(&self) -> &BucketNotes {
         self.notes.set_restarts(self.jetstream.restarts());
         &self.notes
     }

@@ -7,7 +7,6 @@
 //! - Which listings use a full scan, the bucket's mirror, and how far a large bucket was read.
 //! - What seals its values.
 //! - Whether its seats are bound.
-//! - The counts of its operations.
 //!
 //! Uses no I/O. Tests: in this file.
 
@@ -17,20 +16,19 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use coordproto::api::ages::Ages;
 use coordproto::attempt::AttemptId;
-use coordproto::key::{Filter, Key};
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{Key, KeyFilter};
 use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 
 use super::FullScanPolicy;
-use super::lineage::Lineage;
+use super::lineage::StreamLineage;
 use super::listing::mirror::Mirrors;
 use super::listing::names::PagedClasses;
 use super::listing::unfinished::UnfinishedCache;
-use super::operation::Counters;
-use super::sealing::Sealing;
-use crate::distance::Distance;
+use super::sealing::BucketSealer;
+use crate::distance::BrokerDistance;
 use crate::env::{Env, Instant};
 
 /// For how many keys revisions are noted. At the limit the older notes go, and a stale reply about their keys is no longer
@@ -45,17 +43,16 @@ const WRITER_BITS: u32 = 40;
 
 /// The notes of one opened bucket. All its clones share them.
 #[derive(Debug)]
-pub struct Notes {
+pub struct BucketNotes {
     pub(super) full_scans: FullScanPolicy,
     pub(super) mirrors: Mirrors,
     pub(super) unfinished: Box<UnfinishedCache>,
     pub(super) paged_classes: PagedClasses,
     /// The marker sweep of a large bucket has passed this sequence.
     pub(super) swept_through: AtomicU64,
-    pub(super) lineage: Box<Mutex<Lineage>>,
-    pub(super) sealing: OnceLock<Sealing>,
-    pub(crate) distance: Distance,
-    pub(crate) counters: Box<Counters>,
+    pub(super) lineage: Box<Mutex<StreamLineage>>,
+    pub(super) sealing: OnceLock<BucketSealer>,
+    pub(crate) distance: BrokerDistance,
     /// How many records the bucket had at the last look.
     records: AtomicU64,
     ages: Mutex<SeenAges>,
@@ -74,7 +71,7 @@ pub struct Notes {
 /// The durations of a bucket whose seats are bound.
 #[derive(Debug, Default)]
 struct SeenAges {
-    ages: Option<Ages>,
+    ages: Option<BucketAges>,
     /// The stream's last sequence when they were first seen.
     last_seq: u64,
 }
@@ -110,12 +107,12 @@ struct OwnAttempts {
     pending: Vec<u64>,
 }
 
-impl Notes {
+impl BucketNotes {
     /// Empty notes, with a new process id for this bucket.
-    pub fn new(env: &Env) -> Notes {
+    pub fn new(env: &Env) -> BucketNotes {
         // Two processes with the same seed draw the same number, so the time of their start tells them apart.
         let drawn = env.random() ^ hash(&env.wall().as_nanosecond());
-        Notes {
+        BucketNotes {
             full_scans: FullScanPolicy::default(),
             mirrors: Mirrors::default(),
             unfinished: Box::default(),
@@ -123,8 +120,7 @@ impl Notes {
             swept_through: AtomicU64::new(0),
             lineage: Box::default(),
             sealing: OnceLock::new(),
-            distance: Distance::default(),
-            counters: Box::default(),
+            distance: BrokerDistance::default(),
             records: AtomicU64::new(0),
             ages: Mutex::default(),
             revisions: Mutex::default(),
@@ -151,13 +147,13 @@ impl Notes {
         self.restarts.load(Ordering::Acquire)
     }
 
-    /// When the bucket was created, as of the last [`standing`](super::Bucket::standing). `None` in memory.
+    /// When the bucket was created, as of the last [`standing`](super::Bucket::stream_state). `None` in memory.
     pub fn created(&self) -> Option<jiff::Timestamp> {
         self.lineage.lock().created
     }
 
     /// Whether a write has shown that acknowledged records are gone. This is false again once a
-    /// [`standing`](super::Bucket::standing) finds a new bucket, or another leader that has reached the earlier sequence.
+    /// [`standing`](super::Bucket::stream_state) finds a new bucket, or another leader that has reached the earlier sequence.
     pub fn has_lost_records(&self) -> bool {
         self.lineage.lock().loss.is_some()
     }
@@ -168,9 +164,9 @@ impl Notes {
     }
 
     /// Records what a description of the stream says about bound seats. A lower age without a later write may be stale.
-    pub(crate) fn set_ages(&self, ages: Option<Ages>, last_seq: u64) {
+    pub(crate) fn set_ages(&self, ages: Option<BucketAges>, last_seq: u64) {
         let mut known = self.ages.lock();
-        let seat_ttl = |ages: Option<Ages>| ages.map(|ages| ages.seat_ttl);
+        let seat_ttl = |ages: Option<BucketAges>| ages.map(|ages| ages.seat_ttl);
         let is_raised = seat_ttl(ages) > seat_ttl(known.ages);
         let is_later_change = ages != known.ages && last_seq > known.last_seq;
         if is_raised || is_later_change {
@@ -179,7 +175,7 @@ impl Notes {
     }
 
     /// The two durations of a bucket whose seats are bound, at the last look.
-    pub(crate) fn ages(&self) -> Option<Ages> {
+    pub(crate) fn ages(&self) -> Option<BucketAges> {
         self.ages.lock().ages
     }
 
@@ -189,7 +185,7 @@ impl Notes {
     }
 
     /// Frees the mirror, unless another filter uses it. No listing of `filter` will read it soon.
-    pub(crate) fn release_mirror(&self, filter: &Filter) {
+    pub(crate) fn release_mirror(&self, filter: &KeyFilter) {
         self.mirrors.forget(filter);
     }
 
@@ -269,7 +265,7 @@ impl Notes {
 
 /// A conditional write without a result yet. Dropping it marks the attempt as settled.
 pub(super) struct PendingAttempt<'a> {
-    notes: &'a Notes,
+    notes: &'a BucketNotes,
     pub(super) id: AttemptId,
 }
 
@@ -292,8 +288,8 @@ mod tests {
 
     #[test]
     fn lower_age_counts_only_after_a_later_write() {
-        let notes = Notes::new(&Env::seeded(1));
-        let raised = Ages::new(NOTE_LIFETIME, NOTE_LIFETIME * 4);
+        let notes = BucketNotes::new(&Env::seeded(1));
+        let raised = BucketAges::new(NOTE_LIFETIME, NOTE_LIFETIME * 4);
         for (ages, last_seq, known) in [(raised, 7, raised), (None, 7, raised), (raised, 9, raised), (None, 9, None)] {
             notes.set_ages(ages, last_seq);
             assert_eq!(notes.ages(), known);
@@ -303,7 +299,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn newest_revision_of_a_key_is_noted() {
         let env = Env::seeded(1);
-        let notes = Notes::new(&env);
+        let notes = BucketNotes::new(&env);
         let keys = ["a", "b"].map(|key| Key::parse(key).unwrap());
         let [a, b] = &keys;
         assert_eq!(notes.revision(a), 0);
@@ -327,7 +323,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn revisions_of_many_keys_are_noted_and_old_ones_go_first() {
         let env = Env::seeded(1);
-        let notes = Notes::new(&env);
+        let notes = BucketNotes::new(&env);
         let see = |range: std::ops::Range<usize>| {
             for n in range {
                 notes.saw(&Key::parse(&format!("k{n}")).unwrap(), n as u64 + 1, env.now());
@@ -344,7 +340,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn notes_below_the_limit_stay_at_any_age() {
         let env = Env::seeded(1);
-        let notes = Notes::new(&env);
+        let notes = BucketNotes::new(&env);
         let key = |nth: usize| Key::parse(&format!("k{nth}")).unwrap();
         for nth in 0..NOTED_KEYS_MAX {
             notes.saw(&key(nth), 1, env.now() + NOTE_LIFETIME * nth as u32);
@@ -355,8 +351,8 @@ mod tests {
     #[test]
     fn attempt_is_settled_once_it_is_over_and_never_another_process() {
         let env = Env::seeded(1);
-        let notes = Notes::new(&env);
-        let other = Notes::new(&env);
+        let notes = BucketNotes::new(&env);
+        let other = BucketNotes::new(&env);
         let first = notes.begin_attempt();
         let second = notes.begin_attempt();
         assert_ne!(first.id, second.id);

@@ -4,13 +4,13 @@
 //! So are settings that let the broker delete acknowledged records. A shorter age is raised if the slot's table says so.
 //! Other differences are logged.
 //!
-//! Uses the slot table of [`coordproto::slot`]. Tests: in this file, `tests/src/cases/opening.rs` and `engine/tests/engine/broker_node.rs`.
+//! Uses the slot table of [`coordproto::slot`]. Tests: in this file, `tests/src/cases/opening.rs` and `engine/node/tests/node/node_broker.rs`.
 
 use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
-use coordproto::api::requests::{Discard, Retention as Removal, Storage, StreamConfig};
-use coordproto::slot::{Age, Difference, LEDGER, LEDGER_RETENTION, Retention, Slot, broken_rule};
+use coordproto::jetstream::requests::{DiscardPolicy, RetentionPolicy, StorageType, StreamConfig};
+use coordproto::slot::{AgeDifference, BucketAge, LEDGER, LEDGER_RETENTION, RetentionSettings, Slot, broken_rule};
 
 use super::{Bucket, Store};
 
@@ -32,10 +32,10 @@ pub struct BucketSpec {
 
 impl BucketSpec {
     /// The bucket of `slot`, named `<prefix>_<slot>`.
-    pub fn of(slot: &Slot, prefix: &str, retention: impl Into<Retention>, replicas: u8) -> BucketSpec {
+    pub fn of(slot: &Slot, prefix: &str, retention: impl Into<RetentionSettings>, replicas: u8) -> BucketSpec {
         let name = format!("{prefix}_{}", slot.name);
         let age = slot.age.of(&retention.into());
-        BucketSpec { name, age, raise_age: matches!(slot.age, Age::AtLeast(_)), replicas }
+        BucketSpec { name, age, raise_age: matches!(slot.age, BucketAge::AtLeast(_)), replicas }
     }
 
     /// Checks the rules that every broker has, before a request is sent.
@@ -152,24 +152,24 @@ impl OpenError {
 ///
 /// # Errors
 /// A setting that lets the broker delete records that are in force. A lease would then look free while a node holds it.
-pub(super) fn check_stream(bucket: &str, stream: &StreamConfig, storage: Storage) -> Result<(), OpenError> {
+pub(super) fn check_stream(bucket: &str, stream: &StreamConfig, storage: StorageType) -> Result<(), OpenError> {
     let refused = |setting, effect| Err(OpenError::Unsafe { bucket: bucket.to_owned(), setting, effect });
     let marks_expiry = stream.rest.get("subject_delete_marker_ttl").is_some_and(|ttl| ttl.as_u64() != Some(0));
     // The leader decides on an expiry marker before it stores it, and a renewal can come in between.
     if marks_expiry && stream.replicas > 1 {
         return refused("subject_delete_marker_ttl", "an expiry can delete a record that was just renewed");
     }
-    if stream.discard == Discard::Old && (stream.max_msgs > 0 || stream.max_bytes > 0) {
+    if stream.discard == DiscardPolicy::Old && (stream.max_msgs > 0 || stream.max_bytes > 0) {
         return refused("a size limit with discard old", "a full bucket deletes its oldest records");
     }
-    if stream.retention != Removal::Limits {
+    if stream.retention != RetentionPolicy::Limits {
         return refused("a retention other than limits", "records end when a consumer has read them");
     }
     let note = |setting, effect| tracing::warn!(bucket, setting, effect, "bucket_setting_differs");
     if marks_expiry {
         note("subject_delete_marker_ttl", "with several replicas, the bucket will be refused");
     }
-    if stream.storage == Storage::Memory && storage == Storage::File {
+    if stream.storage == StorageType::Memory && storage == StorageType::File {
         note("storage memory", "the records are lost when the servers stop");
     }
     if !stream.allow_direct {
@@ -192,16 +192,16 @@ pub(super) async fn open_or_create<S: Store>(
     let configured = spec.age;
     let in_force = bucket.notes().ages().map(|ages| ages.lease_ttl).or_else(|| bucket.age());
     match slot.judge(configured, in_force) {
-        Difference::Nothing => {}
-        Difference::Endless => return Err(OpenError::Endless { bucket: name.to_owned() }),
-        Difference::Forgets(age) => {
+        AgeDifference::Nothing => {}
+        AgeDifference::Endless => return Err(OpenError::Endless { bucket: name.to_owned() }),
+        AgeDifference::Forgets(age) => {
             tracing::error!(bucket = name, in_force = ?age, "coord_kv_bucket_has_an_age");
         }
-        Difference::Retention if slot.age == Age::LeaseTtl => {
+        AgeDifference::Retention if slot.age == BucketAge::LeaseTtl => {
             tracing::warn!(bucket = name, ?in_force, ?configured, "coord_kv_lease_ttl_differs");
         }
-        Difference::Retention if *slot == LEDGER && in_force.is_some_and(|age| LEDGER_RETENTION.contains(&age)) => {}
-        Difference::Retention => {
+        AgeDifference::Retention if *slot == LEDGER && in_force.is_some_and(|age| LEDGER_RETENTION.contains(&age)) => {}
+        AgeDifference::Retention => {
             tracing::warn!(bucket = name, ?in_force, ?configured, "coord_kv_retention_differs");
         }
     }
@@ -211,10 +211,10 @@ pub(super) async fn open_or_create<S: Store>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logged::Log;
+    use crate::logged::CapturedLog;
 
     fn stream(replicas: usize, changes: &serde_json::Value) -> StreamConfig {
-        let stream = StreamConfig::bucket("b", Duration::from_secs(45), Storage::File, replicas);
+        let stream = StreamConfig::bucket("b", Duration::from_secs(45), StorageType::File, replicas);
         let mut stream = serde_json::to_value(stream).unwrap();
         for (name, value) in changes.as_object().unwrap() {
             stream[name] = value.clone();
@@ -230,7 +230,7 @@ mod tests {
             (serde_json::json!({"discard": "old", "max_msgs": 1000}), "has a size limit with discard old"),
             (serde_json::json!({"retention": "workqueue"}), "has a retention other than limits"),
         ] {
-            let error = check_stream("b", &stream(3, &changes), Storage::File).unwrap_err();
+            let error = check_stream("b", &stream(3, &changes), StorageType::File).unwrap_err();
             assert!(!error.is_retriable());
             let error = error.to_string();
             assert!(error.contains(setting) && error.ends_with("change the stream KV_b"), "{error}");
@@ -239,18 +239,18 @@ mod tests {
 
     #[test]
     fn other_settings_are_logged_by_name() {
-        let (log, _guard) = Log::begin();
+        let (log, _guard) = CapturedLog::begin();
         for (changes, setting) in [
             (serde_json::json!({"subject_delete_marker_ttl": 1_000_000_000}), "subject_delete_marker_ttl"),
             (serde_json::json!({"storage": "memory"}), "storage memory"),
             (serde_json::json!({"allow_direct": false}), "allow_direct off"),
             (serde_json::json!({"max_msgs_per_subject": 5}), "max_msgs_per_subject other than 1"),
         ] {
-            check_stream("b", &stream(1, &changes), Storage::File).unwrap();
+            check_stream("b", &stream(1, &changes), StorageType::File).unwrap();
             let lines = log.take("bucket_setting_differs");
             assert!(lines.len() == 1 && lines[0].contains(setting), "{setting}: {lines:?}");
         }
-        for storage in [Storage::File, Storage::Memory] {
+        for storage in [StorageType::File, StorageType::Memory] {
             let usual = serde_json::json!({"subject_delete_marker_ttl": 0, "discard": "old"});
             check_stream("b", &stream(3, &usual), storage).unwrap();
         }

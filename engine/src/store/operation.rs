@@ -2,37 +2,46 @@
 //!
 //! Uses [`crate::metrics`]. Tests: `engine/tests/engine/metrics.rs`.
 
-use super::Bucket;
-use crate::metrics::answers::Answers;
-use crate::metrics::counted::Counted;
-use crate::metrics::histogram::Histogram;
+use super::{Bucket, SlotBucket};
+use crate::metrics::answers::AnswerCounts;
+use crate::metrics::counted::CountedOperation;
+use crate::metrics::histogram::LatencyHistogram;
 
-/// The counters of one bucket.
+/// The answers and the times of one slot's operations.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
-    pub(crate) answers: Answers,
-    pub(crate) writes: Histogram,
-    pub(crate) reads: Histogram,
-    pub(crate) listings: Histogram,
+pub(crate) struct OperationCounts {
+    pub(crate) answers: AnswerCounts,
+    pub(crate) writes: LatencyHistogram,
+    pub(crate) reads: LatencyHistogram,
+    pub(crate) listings: LatencyHistogram,
 }
 
 /// An operation that reads records by their names.
 #[inline]
-pub(crate) fn read<F: Future<Output = Result<T, E>>, T, E>(bucket: &impl Bucket, work: F) -> Counted<'_, F, T> {
-    let counters = &bucket.notes().counters;
-    Counted::new(bucket.env(), &counters.answers, &counters.reads, work)
+pub fn read<F: Future<Output = Result<T, E>>, T, E>(
+    slot: &SlotBucket<impl Bucket>,
+    work: F,
+) -> CountedOperation<'_, F, T> {
+    let counts = slot.counts();
+    CountedOperation::new(slot.env(), &counts.answers, &counts.reads, work)
 }
 
 /// An operation that may change records by their names.
 #[inline]
-pub(crate) fn write<F: Future<Output = Result<T, E>>, T, E>(bucket: &impl Bucket, work: F) -> Counted<'_, F, T> {
-    let counters = &bucket.notes().counters;
-    Counted::new(bucket.env(), &counters.answers, &counters.writes, work)
+pub fn write<F: Future<Output = Result<T, E>>, T, E>(
+    slot: &SlotBucket<impl Bucket>,
+    work: F,
+) -> CountedOperation<'_, F, T> {
+    let counts = slot.counts();
+    CountedOperation::new(slot.env(), &counts.answers, &counts.writes, work)
 }
 
 /// An operation whose time grows with the number of records.
 #[inline]
-pub(crate) fn list<F: Future<Output = Result<T, E>>, T, E>(bucket: &impl Bucket, work: F) -> Counted<'_, F, T> {
-    let counters = &bucket.notes().counters;
-    Counted::new(bucket.env(), &counters.answers, &counters.listings, work)
+pub fn list<F: Future<Output = Result<T, E>>, T, E>(
+    slot: &SlotBucket<impl Bucket>,
+    work: F,
+) -> CountedOperation<'_, F, T> {
+    let counts = slot.counts();
+    CountedOperation::new(slot.env(), &counts.answers, &counts.listings, work)
 }

@@ -3,7 +3,7 @@
 //! Tests: those of [`create`](super::create), [`replace`](super::replace) and [`remove`](super::remove).
 
 use bytes::Bytes;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 
 /// A stored record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub struct Row<R = Bytes> {
 /// The result of a create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "another record may exist"]
-pub enum Create<R = Bytes> {
+pub enum CreateAnswer<R = Bytes> {
     /// Stored, at this revision.
     Created(u64),
     /// This record exists already. Nothing was written.
@@ -27,7 +27,7 @@ pub enum Create<R = Bytes> {
 /// The result of a change or a removal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use = "another write may have come first"]
-pub enum Change<R = Bytes> {
+pub enum ChangeAnswer<R = Bytes> {
     /// Applied, at this revision.
     Applied(u64),
     /// Another write came first, and this record is current. Nothing was written.
@@ -38,40 +38,40 @@ pub enum Change<R = Bytes> {
 
 impl Row {
     /// The value of a version; `None` for a removal marker.
-    pub fn live(version: Option<Version>) -> Option<Row> {
+    pub fn live(version: Option<KeyVersion>) -> Option<Row> {
         let version = version?;
         Some(Row { record: version.value?, revision: version.revision })
     }
 }
 
-impl Create {
+impl CreateAnswer {
     /// Decodes the existing record.
     ///
     /// # Errors
     /// The decoder's error.
-    pub fn decoded<R, E>(self, decode: impl FnOnce(Row) -> Result<Row<R>, E>) -> Result<Create<R>, E> {
+    pub fn decoded<R, E>(self, decode: impl FnOnce(Row) -> Result<Row<R>, E>) -> Result<CreateAnswer<R>, E> {
         Ok(match self {
-            Create::Created(revision) => Create::Created(revision),
-            Create::Exists(row) => Create::Exists(decode(row)?),
+            CreateAnswer::Created(revision) => CreateAnswer::Created(revision),
+            CreateAnswer::Exists(row) => CreateAnswer::Exists(decode(row)?),
         })
     }
 }
 
-impl Change {
+impl ChangeAnswer {
     /// The conflict with a key's current version.
-    pub(super) fn conflict_with(version: Option<Version>) -> Change {
-        Row::live(version).map_or(Change::Absent, Change::Conflict)
+    pub(super) fn conflict_with(version: Option<KeyVersion>) -> ChangeAnswer {
+        Row::live(version).map_or(ChangeAnswer::Absent, ChangeAnswer::Conflict)
     }
 
     /// Decodes the current record of a conflict.
     ///
     /// # Errors
     /// The decoder's error.
-    pub fn decoded<R, E>(self, decode: impl FnOnce(Row) -> Result<Row<R>, E>) -> Result<Change<R>, E> {
+    pub fn decoded<R, E>(self, decode: impl FnOnce(Row) -> Result<Row<R>, E>) -> Result<ChangeAnswer<R>, E> {
         Ok(match self {
-            Change::Applied(revision) => Change::Applied(revision),
-            Change::Conflict(row) => Change::Conflict(decode(row)?),
-            Change::Absent => Change::Absent,
+            ChangeAnswer::Applied(revision) => ChangeAnswer::Applied(revision),
+            ChangeAnswer::Conflict(row) => ChangeAnswer::Conflict(decode(row)?),
+            ChangeAnswer::Absent => ChangeAnswer::Absent,
         })
     }
 }

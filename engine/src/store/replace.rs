@@ -5,26 +5,26 @@
 use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
 
-use super::outcome::Change;
-use super::{Bucket, Put, Write, write_once};
+use super::outcome::ChangeAnswer;
+use super::{Bucket, PutAnswer, WriteContent, write_once};
 
 /// Replaces revision `at` of `key` with `write`. It takes one request without a conflict. A revision of 0 was never read, and
 /// always conflicts.
 ///
 /// # Errors
 /// A value too large, or unknown.
-pub async fn replace<B: Bucket>(bucket: &B, key: &Key, write: Write, at: u64) -> Result<Change, Error> {
+pub async fn replace<B: Bucket>(bucket: &B, key: &Key, write: WriteContent, at: u64) -> Result<ChangeAnswer, Error> {
     let replaced = async {
         if at == 0 {
             // A write that expects revision 0 would create the record.
-            return Ok(Put::Conflict(bucket.get(key).await?));
+            return Ok(PutAnswer::Conflict(bucket.get(key).await?));
         }
         write_once(bucket, key, write, at).await
     };
     let put = replaced.await.map_err(|error: Error| error.during("replace", format!("{} {key}", bucket.name())))?;
     Ok(match put {
-        Put::Stored(revision) => Change::Applied(revision),
-        Put::Conflict(version) => Change::conflict_with(version),
+        PutAnswer::Stored(revision) => ChangeAnswer::Applied(revision),
+        PutAnswer::Conflict(version) => ChangeAnswer::conflict_with(version),
     })
 }
 
@@ -48,21 +48,21 @@ pub async fn purge_revision<B: Bucket>(bucket: &B, key: &Key, at: u64) -> Result
 #[cfg(test)]
 mod tests {
     use super::super::outcome::Row;
-    use super::super::scripted::Scripted;
+    use super::super::scripted::ScriptedBucket;
     use super::*;
 
     #[tokio::test]
     async fn replace_changes_the_revision_named_and_no_other() {
-        let b = Scripted::new().await;
-        let write = |value: &'static str| Write::Value(value.into());
-        assert_eq!(replace(&b.faulty, &b.key, write("1"), 0).await.unwrap(), Change::Absent);
+        let b = ScriptedBucket::new().await;
+        let write = |value: &'static str| WriteContent::Value(value.into());
+        assert_eq!(replace(&b.faulty, &b.key, write("1"), 0).await.unwrap(), ChangeAnswer::Absent);
         let first = b.put(write("1")).await;
-        assert_eq!(replace(&b.faulty, &b.key, write("2"), first).await.unwrap(), Change::Applied(first + 1));
+        assert_eq!(replace(&b.faulty, &b.key, write("2"), first).await.unwrap(), ChangeAnswer::Applied(first + 1));
         for at in [0, first] {
-            let current = Change::Conflict(Row { record: "2".into(), revision: first + 1 });
+            let current = ChangeAnswer::Conflict(Row { record: "2".into(), revision: first + 1 });
             assert_eq!(replace(&b.faulty, &b.key, write("3"), at).await.unwrap(), current, "{at}");
         }
         assert_eq!(b.raw.purge(&b.key, first + 1).await.unwrap(), 1);
-        assert_eq!(replace(&b.faulty, &b.key, write("4"), first + 1).await.unwrap(), Change::Absent);
+        assert_eq!(replace(&b.faulty, &b.key, write("4"), first + 1).await.unwrap(), ChangeAnswer::Absent);
     }
 }

@@ -7,34 +7,34 @@ use coordproto::answer::{Error, Unknown};
 use coordproto::key::Key;
 use parking_lot::Mutex;
 
-use super::faulty::{Fault, Faulty, Verb};
-use super::memory::{Memory, MemoryBucket};
-use super::{Bucket, BucketSpec, Expect, Put, Store, Write};
+use super::faulty::{BucketVerb, Fault, FaultyStore};
+use super::memory::{MemoryBucket, MemoryStore};
+use super::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
 use crate::env::Env;
 
-pub(super) struct Scripted {
+pub(super) struct ScriptedBucket {
     pub(super) raw: MemoryBucket,
-    pub(super) faulty: Faulty<MemoryBucket>,
+    pub(super) faulty: FaultyStore<MemoryBucket>,
     pub(super) key: Key,
     /// Each fault is for the next call of its verb.
-    script: Arc<Mutex<Vec<(Verb, Fault)>>>,
+    script: Arc<Mutex<Vec<(BucketVerb, Fault)>>>,
     /// The verbs of all calls, in order.
-    pub(super) calls: Arc<Mutex<Vec<Verb>>>,
+    pub(super) calls: Arc<Mutex<Vec<BucketVerb>>>,
 }
 
-impl Scripted {
-    pub(super) async fn new() -> Scripted {
-        Scripted::with_replicas(1).await
+impl ScriptedBucket {
+    pub(super) async fn new() -> ScriptedBucket {
+        ScriptedBucket::with_replicas(1).await
     }
 
-    pub(super) async fn with_replicas(replicas: u8) -> Scripted {
+    pub(super) async fn with_replicas(replicas: u8) -> ScriptedBucket {
         let env = Env::seeded(1);
-        let script = Arc::new(Mutex::new(Vec::<(Verb, Fault)>::new()));
-        let store = Memory::new(env.clone());
-        let calls: Arc<Mutex<Vec<Verb>>> = Arc::default();
+        let script = Arc::new(Mutex::new(Vec::<(BucketVerb, Fault)>::new()));
+        let store = MemoryStore::new(env.clone());
+        let calls: Arc<Mutex<Vec<BucketVerb>>> = Arc::default();
         let next = script.clone();
         let asked = calls.clone();
-        let faults = Faulty::new(store.clone(), env, move |call| {
+        let faults = FaultyStore::new(store.clone(), env, move |call| {
             asked.lock().push(call.verb);
             let mut script = next.lock();
             let found = script.iter().position(|(verb, _)| *verb == call.verb);
@@ -43,19 +43,19 @@ impl Scripted {
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas };
         let raw = store.open(&spec).await.unwrap();
         let faulty = faults.open(&spec).await.unwrap();
-        Scripted { raw, faulty, key: Key::parse("k").unwrap(), script, calls }
+        ScriptedBucket { raw, faulty, key: Key::parse("k").unwrap(), script, calls }
     }
 
     /// Sets the faults of the next calls of a verb.
-    pub(super) fn befalls(&self, verb: Verb, faults: impl IntoIterator<Item = Fault>) {
+    pub(super) fn befalls(&self, verb: BucketVerb, faults: impl IntoIterator<Item = Fault>) {
         self.script.lock().extend(faults.into_iter().map(|fault| (verb, fault)));
     }
 
     /// Writes without faults and without a condition.
-    pub(super) async fn put(&self, write: Write) -> u64 {
-        match self.raw.put(&self.key, write, Expect::Any).await.unwrap() {
-            Put::Stored(revision) => revision,
-            Put::Conflict(found) => panic!("{found:?}"),
+    pub(super) async fn put(&self, write: WriteContent) -> u64 {
+        match self.raw.put(&self.key, write, ExpectedRevision::Any).await.unwrap() {
+            PutAnswer::Stored(revision) => revision,
+            PutAnswer::Conflict(found) => panic!("{found:?}"),
         }
     }
 

@@ -29,27 +29,27 @@ pub trait Sealer: Send + Sync + 'static {
 }
 
 /// The sealer of one bucket.
-pub(crate) struct Sealing {
+pub(crate) struct BucketSealer {
     /// The slot's name. The bucket's name would change with the prefix of a restored fleet.
     slot: &'static str,
     sealer: AssertUnwindSafe<Arc<dyn Sealer>>,
 }
 
-impl fmt::Debug for Sealing {
+impl fmt::Debug for BucketSealer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Sealing({})", self.slot)
     }
 }
 
-impl Sealing {
+impl BucketSealer {
     fn purpose(&self, key: &Key, plain_part: &[u8]) -> String {
         format!("record:{}:{key}:{}", self.slot, String::from_utf8_lossy(plain_part))
     }
 }
 
 /// Gives a bucket and all its clones their sealer. The first one stays.
-pub(crate) fn install<B: Bucket>(bucket: &B, slot: &'static str, sealer: Arc<dyn Sealer>) {
-    bucket.notes().sealing.get_or_init(|| Sealing { slot, sealer: AssertUnwindSafe(sealer) });
+pub fn install<B: Bucket>(bucket: &B, slot: &'static str, sealer: Arc<dyn Sealer>) {
+    bucket.notes().sealing.get_or_init(|| BucketSealer { slot, sealer: AssertUnwindSafe(sealer) });
 }
 
 /// Whether a bucket has a sealer.
@@ -67,12 +67,12 @@ pub fn split(value: &[u8]) -> (&[u8], Option<&[u8]>) {
 }
 
 /// The value to store for a record.
-pub(crate) fn seal<B: Bucket>(bucket: &B, key: &Key, record: Bytes) -> Result<Bytes, Unknown> {
+pub fn seal<B: Bucket>(bucket: &B, key: &Key, record: Bytes) -> Result<Bytes, Unknown> {
     seal_behind(bucket, key, Bytes::new, record)
 }
 
 /// As [`seal`]. A sealed value begins with `plain_part`, for readers without the key.
-pub(crate) fn seal_behind<B: Bucket>(
+pub fn seal_behind<B: Bucket>(
     bucket: &B,
     key: &Key,
     plain_part: impl FnOnce() -> Bytes,
@@ -89,7 +89,7 @@ pub(crate) fn seal_behind<B: Bucket>(
 }
 
 /// The record in a stored value.
-pub(crate) fn open<B: Bucket>(bucket: &B, key: &Key, value: &Bytes) -> Result<Bytes, Cause> {
+pub fn open<B: Bucket>(bucket: &B, key: &Key, value: &Bytes) -> Result<Bytes, Cause> {
     let (plain_part, Some(envelope)) = split(value) else { return Ok(value.clone()) };
     match bucket.notes().sealing.get() {
         Some(sealing) => sealing.sealer.open(&sealing.purpose(key, plain_part), envelope),

@@ -15,14 +15,14 @@
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Landing, Unknown};
-use coordproto::api::Refusal;
-use coordproto::attempt::{self, AttemptId, Fate, Trail};
-use coordproto::key::{Filter, Key};
+use coordproto::attempt::{self, AttemptFate, AttemptId, AttemptTrail};
+use coordproto::jetstream::WriteRefusal;
+use coordproto::key::{Key, KeyFilter};
 
-use super::{Bucket, Condition, Expect, Last, Put, Sent, Write};
+use super::{Bucket, ExpectedRevision, NewestVersion, PutAnswer, SendReply, WriteCondition, WriteContent};
 use crate::backoff::Backoff;
-use crate::election;
 use crate::env::{Env, Instant};
+use crate::failover;
 
 /// After this many lost replies, a write gives up before its deadline, unless it is waiting for an election.
 const LOST_REPLIES_MAX: u32 = 16;
@@ -30,7 +30,7 @@ const LOST_REPLIES_MAX: u32 = 16;
 /// How long a write that [resends lost copies](ConditionalWrite::resends_lost) waits for each reply.
 const RESEND_AFTER: Duration = Duration::from_millis(500);
 
-/// How long any other write waits for each reply within [`election::wait`]. A busy leader replies in time, and gets no copy.
+/// How long any other write waits for each reply within [`failover::wait`]. A busy leader replies in time, and gets no copy.
 const ELECTION_RESEND_AFTER: Duration = Duration::from_secs(5);
 
 /// The same for the first copy. A leader that steps down drops the writes under way, and its successor is ready at once.
@@ -50,7 +50,7 @@ pub(super) enum RecognisedBy<'a> {
     /// By its attempt id. The writer has not read the version that it replaces, so it cannot pass on earlier attempts.
     Attempt,
     /// By its attempt id. The write also passes on the attempts that the replaced version names.
-    AttemptOver(Option<&'a Last>),
+    AttemptOver(Option<&'a NewestVersion>),
 }
 
 /// The result of a conditional write.
@@ -62,17 +62,17 @@ pub(super) enum WriteOutcome {
     /// The write is not stored, and never will be.
     Conflict {
         /// The key's current version.
-        found: Option<Last>,
+        found: Option<NewestVersion>,
         /// Whether the leader compared revisions. While another write is in process, it refuses without comparing.
         compared: bool,
     },
 }
 
 impl WriteOutcome {
-    fn into_put(self) -> Put {
+    fn into_put(self) -> PutAnswer {
         match self {
-            WriteOutcome::Stored { revision, .. } => Put::Stored(revision),
-            WriteOutcome::Conflict { found, .. } => Put::Conflict(found.map(|last| last.version)),
+            WriteOutcome::Stored { revision, .. } => PutAnswer::Stored(revision),
+            WriteOutcome::Conflict { found, .. } => PutAnswer::Conflict(found.map(|last| last.version)),
         }
     }
 }
@@ -81,7 +81,7 @@ impl WriteOutcome {
 pub(super) struct ConditionalWrite<'a, B> {
     pub(super) bucket: &'a B,
     pub(super) key: &'a Key,
-    pub(super) write: Write,
+    pub(super) write: WriteContent,
     /// The revision that it replaces, 0 for none.
     pub(super) over: u64,
     pub(super) recognised_by: RecognisedBy<'a>,
@@ -95,7 +95,7 @@ pub(super) struct ConditionalWrite<'a, B> {
 
 impl<'a, B: Bucket> ConditionalWrite<'a, B> {
     /// A caller's first write, with the default deadline.
-    fn new(bucket: &'a B, key: &'a Key, write: Write, over: u64, recognised_by: RecognisedBy<'a>) -> Self {
+    fn new(bucket: &'a B, key: &'a Key, write: WriteContent, over: u64, recognised_by: RecognisedBy<'a>) -> Self {
         let by = bucket.deadline();
         ConditionalWrite { bucket, key, write, over, recognised_by, earlier_conflicts: 0, by, resends_lost: false }
     }
@@ -128,8 +128,8 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
             None => Unknown::settled("write", key.as_str(), cause),
         };
         loop {
-            let condition = Condition { over, attempt: self.header(attempt.id) };
-            let awaits_election = election::until().is_some_and(|until| env.now() + ELECTION_RESEND_AFTER < until);
+            let condition = WriteCondition { over, attempt: self.header(attempt.id) };
+            let awaits_election = failover::until().is_some_and(|until| env.now() + ELECTION_RESEND_AFTER < until);
             let is_first_copy = waits == self.earlier_conflicts;
             // A leader that has stopped never replies, so a copy that can be sent again does not wait until the deadline.
             let reply_by = if resends_lost {
@@ -142,13 +142,13 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                 by
             };
             let may_continue =
-                |unknown: &Unknown| (resends_lost && !unknown.cause.is_final()) || election::should_retry(env, unknown);
+                |unknown: &Unknown| (resends_lost && !unknown.cause.is_final()) || failover::should_retry(env, unknown);
             match bucket.send(key, self.write.clone(), Some(condition), reply_by).await {
-                Ok(Sent::Stored(revision)) => {
+                Ok(SendReply::Stored(revision)) => {
                     bucket.notes().saw(key, revision, env.now());
                     return Ok(WriteOutcome::Stored { revision, attempt: attempt.id });
                 }
-                Ok(Sent::Refused(Refusal::Newer(revision))) => {
+                Ok(SendReply::Refused(WriteRefusal::Newer(revision))) => {
                     known_revision = known_revision.max(revision);
                     compared = true;
                     unconfirmed_copies += 1;
@@ -157,7 +157,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                         doubt = doubt.or(Some(Cause::Refused));
                     }
                 }
-                Ok(Sent::Refused(Refusal::Doubtful)) => {
+                Ok(SendReply::Refused(WriteRefusal::Doubtful)) => {
                     doubt = doubt.or(Some(Cause::Refused));
                     unconfirmed_copies += 1;
                 }
@@ -202,12 +202,12 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                     }
                 };
                 match self.fate(found.as_ref(), attempt.id, newest_before) {
-                    Fate::Open => break,
-                    Fate::Stale => {}
-                    Fate::Stored(revision) => return Ok(WriteOutcome::Stored { revision, attempt: attempt.id }),
-                    Fate::Refused => return Ok(WriteOutcome::Conflict { found, compared }),
+                    AttemptFate::Open => break,
+                    AttemptFate::Stale => {}
+                    AttemptFate::Stored(revision) => return Ok(WriteOutcome::Stored { revision, attempt: attempt.id }),
+                    AttemptFate::Refused => return Ok(WriteOutcome::Conflict { found, compared }),
                     // The leader refused the only copy because of a version that is known to be another writer's.
-                    Fate::Unclear
+                    AttemptFate::Unclear
                         if compared
                             && unconfirmed_copies == 1
                             && found.as_ref().is_some_and(|last| names_writer_of(last, known_revision)) =>
@@ -215,9 +215,9 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                         return Ok(WriteOutcome::Conflict { found, compared });
                     }
                     // This version came from a replica, whose reply does not name the writer. Read again until a leader replies.
-                    Fate::Unclear
+                    AttemptFate::Unclear
                         if found.as_ref().is_some_and(|last| !names_writer_of(last, last.version.revision)) => {}
-                    Fate::Unclear => return Err(unknown(doubt, Cause::Refused).into()),
+                    AttemptFate::Unclear => return Err(unknown(doubt, Cause::Refused).into()),
                 }
             }
         }
@@ -233,32 +233,32 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
     }
 
     /// What the key's current version says about this write. The bucket had reached `newest_before` before the write began.
-    fn fate(&self, found: Option<&Last>, attempt: AttemptId, newest_before: u64) -> Fate {
+    fn fate(&self, found: Option<&NewestVersion>, attempt: AttemptId, newest_before: u64) -> AttemptFate {
         let Some(last) = found else {
             // A write that creates a record may still be stored while the key is empty.
-            return if self.over == 0 { Fate::Open } else { Fate::Refused };
+            return if self.over == 0 { AttemptFate::Open } else { AttemptFate::Refused };
         };
         let revision = last.version.revision;
         if matches!(self.recognised_by, RecognisedBy::Content) && revision > self.over {
-            return Fate::Refused;
+            return AttemptFate::Refused;
         }
         match last.trail.fate(revision, attempt, self.over) {
             // This version names every attempt since before the write began, and the write is not among them.
-            Fate::Unclear if last.trail.complete_from(revision) <= newest_before => Fate::Refused,
+            AttemptFate::Unclear if last.trail.complete_from(revision) <= newest_before => AttemptFate::Refused,
             // The store went back to an older copy without the expected revision, so this older version is current.
-            Fate::Stale if self.bucket.may_be_lost(self.over) => Fate::Refused,
+            AttemptFate::Stale if self.bucket.may_be_lost(self.over) => AttemptFate::Refused,
             fate => fate,
         }
     }
 }
 
 /// Whether this version names the attempt that wrote `revision`, which is its own or an earlier one.
-fn names_writer_of(last: &Last, revision: u64) -> bool {
+fn names_writer_of(last: &NewestVersion, revision: u64) -> bool {
     last.trail.complete_from(last.version.revision) < revision
 }
 
 /// The header `Attempt` of a write over the version `replaced`: its own id, and the earlier attempts that may be unsettled.
-pub(super) fn attempt_header<B: Bucket>(bucket: &B, replaced: Option<&Last>, attempt: AttemptId) -> String {
+pub(super) fn attempt_header<B: Bucket>(bucket: &B, replaced: Option<&NewestVersion>, attempt: AttemptId) -> String {
     let is_settled = |earlier| bucket.notes().is_settled(earlier);
     match replaced {
         Some(last) => last.trail.extended(last.version.revision, attempt, is_settled),
@@ -267,19 +267,24 @@ pub(super) fn attempt_header<B: Bucket>(bucket: &B, replaced: Option<&Last>, att
 }
 
 /// Implements [`Bucket::put`]. The write has no attempt id, so its caller recognises it by its content.
-pub(super) async fn put<B: Bucket>(bucket: &B, key: &Key, write: Write, expect: Expect) -> Result<Put, Error> {
+pub(super) async fn put<B: Bucket>(
+    bucket: &B,
+    key: &Key,
+    write: WriteContent,
+    expect: ExpectedRevision,
+) -> Result<PutAnswer, Error> {
     match expect {
-        Expect::Any => match bucket.send(key, write, None, bucket.deadline()).await? {
-            Sent::Stored(revision) => {
+        ExpectedRevision::Any => match bucket.send(key, write, None, bucket.deadline()).await? {
+            SendReply::Stored(revision) => {
                 bucket.notes().saw(key, revision, bucket.env().now());
-                Ok(Put::Stored(revision))
+                Ok(PutAnswer::Stored(revision))
             }
-            Sent::Refused(_) => {
+            SendReply::Refused(_) => {
                 let cause = Cause::Garbage("a write without a condition was refused because of a condition".into());
                 Err(Unknown::in_flight("write", key.as_str(), cause).into())
             }
         },
-        Expect::At(over) => {
+        ExpectedRevision::At(over) => {
             let write = ConditionalWrite::new(bucket, key, write, over, RecognisedBy::Content);
             Ok(write.settle().await?.into_put())
         }
@@ -287,7 +292,12 @@ pub(super) async fn put<B: Bucket>(bucket: &B, key: &Key, write: Write, expect: 
 }
 
 /// A write with an attempt id, over a revision of which only the number is known; 0 for none.
-pub(crate) async fn write_once<B: Bucket>(bucket: &B, key: &Key, write: Write, over: u64) -> Result<Put, Error> {
+pub(crate) async fn write_once<B: Bucket>(
+    bucket: &B,
+    key: &Key,
+    write: WriteContent,
+    over: u64,
+) -> Result<PutAnswer, Error> {
     let write = ConditionalWrite::new(bucket, key, write, over, RecognisedBy::Attempt);
     Ok(write.settle().await?.into_put())
 }
@@ -297,9 +307,9 @@ pub(crate) async fn write_once<B: Bucket>(bucket: &B, key: &Key, write: Write, o
 pub(crate) async fn write_over<B: Bucket>(
     bucket: &B,
     key: &Key,
-    write: Write,
-    read: Option<&Last>,
-) -> Result<Result<u64, Option<Last>>, Error> {
+    write: WriteContent,
+    read: Option<&NewestVersion>,
+) -> Result<Result<u64, Option<NewestVersion>>, Error> {
     let over = read.map_or(0, |last| last.version.revision);
     let write = ConditionalWrite::new(bucket, key, write, over, RecognisedBy::AttemptOver(read));
     Ok(match write.settle().await? {
@@ -320,7 +330,7 @@ pub(super) async fn read_newest<B: Bucket>(
     key: &Key,
     mut known: u64,
     by: Instant,
-) -> Result<Option<Last>, Unknown> {
+) -> Result<Option<NewestVersion>, Unknown> {
     let env = bucket.env();
     let notes = bucket.notes();
     let mut restarts = notes.restarts();
@@ -335,7 +345,7 @@ pub(super) async fn read_newest<B: Bucket>(
         if last.is_err() && went_back {
             continue;
         }
-        if last.as_ref().is_err_and(|unknown| election::should_retry(env, unknown) && env.now() < by) {
+        if last.as_ref().is_err_and(|unknown| failover::should_retry(env, unknown) && env.now() < by) {
             back_off(env, waits, 0).await;
             continue;
         }
@@ -362,7 +372,7 @@ pub(super) async fn read_newest<B: Bucket>(
             }
             None => {
                 // A leader deposed before the record was written also reports no record.
-                let on_replicas = bucket.since(&Filter::only(key), std::slice::from_ref(key), at_least, by).await;
+                let on_replicas = bucket.since(&KeyFilter::only(key), std::slice::from_ref(key), at_least, by).await;
                 if on_replicas.is_err() && bucket.notes().restarts() != restarts {
                     continue;
                 }
@@ -373,8 +383,8 @@ pub(super) async fn read_newest<B: Bucket>(
                 };
                 // Only a leader's reply names the writer, so ask again. If no leader has the record, do without the writer.
                 if waits >= LEADER_REREADS_MAX {
-                    let trail = Trail::unknown(version.revision);
-                    return Ok(Some(Last { version, trail }));
+                    let trail = AttemptTrail::unknown(version.revision);
+                    return Ok(Some(NewestVersion { version, trail }));
                 }
                 known = known.max(version.revision);
             }
@@ -389,7 +399,7 @@ pub(super) async fn read_newest_by_quorum<B: Bucket>(
     bucket: &B,
     key: &Key,
     by: Instant,
-) -> Result<Option<Last>, Unknown> {
+) -> Result<Option<NewestVersion>, Unknown> {
     match revision_by_quorum(bucket, key, by).await? {
         // Only the leader's reply names the writer.
         Some(revision) => read_newest(bucket, key, revision, by).await,
@@ -400,7 +410,7 @@ pub(super) async fn read_newest_by_quorum<B: Bucket>(
 /// The key's revision on a replica that has a new barrier. `None` if it has no version.
 async fn revision_by_quorum<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<u64>, Unknown> {
     let barrier = bucket.barrier(by).await?;
-    let on_replicas = bucket.since(&Filter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
+    let on_replicas = bucket.since(&KeyFilter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
     Ok(on_replicas.into_iter().find(|(found, _)| found == key).map(|(_, version)| version.revision))
 }
 
@@ -414,10 +424,10 @@ pub(crate) async fn back_off(env: &Env, waits: u32, rivals: usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::faulty::{Fault, Verb};
-    use super::super::modify::{Begin, Step, modify};
+    use super::super::faulty::{BucketVerb, Fault};
+    use super::super::modify::{FirstRequest, ModifyStep, modify};
     use super::super::notes::NOTE_LIFETIME;
-    use super::super::scripted::{Scripted, unknown};
+    use super::super::scripted::{ScriptedBucket, unknown};
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
@@ -430,19 +440,19 @@ mod tests {
         Fault::RefusedEarly(Duration::from_millis(300)),
     ];
 
-    fn value(text: &'static str) -> Write {
-        Write::Value(text.into())
+    fn value(text: &'static str) -> WriteContent {
+        WriteContent::Value(text.into())
     }
 
     #[tokio::test(start_paused = true)]
     async fn write_that_is_refused_and_stored_is_stored_once() {
         for fault in REFUSED {
-            let b = Scripted::new().await;
+            let b = ScriptedBucket::new().await;
             let first = b.put(value("0")).await;
-            b.befalls(Verb::Put, [fault]);
+            b.befalls(BucketVerb::Put, [fault]);
             assert_eq!(
                 write_once(&b.faulty, &b.key, value("1"), first).await.unwrap(),
-                Put::Stored(first + 1),
+                PutAnswer::Stored(first + 1),
                 "{fault:?}"
             );
             b.raw.env().sleep(Duration::from_secs(1)).await;
@@ -450,10 +460,10 @@ mod tests {
         }
     }
 
-    async fn add(b: &Scripted, on: &impl Bucket) -> u64 {
-        let sum = modify(on, &b.key, Begin::Reading, ("add", "k"), |current| {
+    async fn add(b: &ScriptedBucket, on: &impl Bucket) -> u64 {
+        let sum = modify(on, &b.key, FirstRequest::Reading, ("add", "k"), |current| {
             let current = current.map_or(0, |value| std::str::from_utf8(value).unwrap().parse::<u64>().unwrap());
-            Ok(Step::Put(Write::Value((current + 1).to_string().into()), current + 1))
+            Ok(ModifyStep::Put(WriteContent::Value((current + 1).to_string().into()), current + 1))
         });
         sum.await.unwrap()
     }
@@ -461,11 +471,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn write_that_is_refused_stored_and_written_over_is_stored_once() {
         for (fault, rivals) in REFUSED.into_iter().flat_map(|fault| [1, 20].map(|rivals| (fault, rivals))) {
-            let b = Scripted::new().await;
+            let b = ScriptedBucket::new().await;
             add(&b, &b.faulty).await;
-            b.befalls(Verb::Put, [fault]);
+            b.befalls(BucketVerb::Put, [fault]);
             // The read that would find the write is late, and other writers continue meanwhile.
-            b.befalls(Verb::Read, [Fault::None, Fault::Delay(Duration::from_millis(500))]);
+            b.befalls(BucketVerb::Read, [Fault::None, Fault::Delay(Duration::from_millis(500))]);
             let rival = async {
                 b.raw.env().sleep(Duration::from_millis(400)).await;
                 for _ in 0..rivals {
@@ -481,13 +491,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn write_that_only_replicas_have_is_recognised_by_the_next_leader() {
         for fault in [Fault::Refused, Fault::RefusedAsNewer] {
-            let b = Scripted::new().await;
+            let b = ScriptedBucket::new().await;
             add(&b, &b.faulty).await;
-            b.befalls(Verb::Put, [fault]);
-            b.befalls(Verb::Read, [vec![Fault::None], vec![Fault::Before; 20]].concat());
-            let sum = modify(&b.faulty, &b.key, Begin::Reading, ("add", "k"), |current| {
+            b.befalls(BucketVerb::Put, [fault]);
+            b.befalls(BucketVerb::Read, [vec![Fault::None], vec![Fault::Before; 20]].concat());
+            let sum = modify(&b.faulty, &b.key, FirstRequest::Reading, ("add", "k"), |current| {
                 assert_eq!(current.map(|value| &value[..]), Some(&b"1"[..]), "{fault:?}: it decides again");
-                Ok(Step::Put(value("2"), ()))
+                Ok(ModifyStep::Put(value("2"), ()))
             });
             sum.await.unwrap();
             b.raw.env().sleep(Duration::from_secs(1)).await;
@@ -497,53 +507,56 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn write_while_another_is_in_process_is_sent_again_ever_more_seldom() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         let first = b.put(value("0")).await;
-        b.befalls(Verb::Put, vec![Fault::InProcess; 10]);
-        assert_eq!(write_once(&b.faulty, &b.key, value("1"), first).await.unwrap(), Put::Stored(first + 1));
+        b.befalls(BucketVerb::Put, vec![Fault::InProcess; 10]);
+        assert_eq!(write_once(&b.faulty, &b.key, value("1"), first).await.unwrap(), PutAnswer::Stored(first + 1));
 
-        b.befalls(Verb::Put, vec![Fault::InProcess; 1000]);
+        b.befalls(BucketVerb::Put, vec![Fault::InProcess; 1000]);
         b.calls.lock().clear();
         let by = b.raw.deadline();
-        let bare = b.faulty.put(&b.key, value("2"), Expect::At(first + 1));
+        let bare = b.faulty.put(&b.key, value("2"), ExpectedRevision::At(first + 1));
         let refused = unknown(bare.await);
         assert_eq!((refused.cause, refused.landing), (Cause::Refused, Landing::InFlight));
-        let sent = b.calls.lock().iter().filter(|verb| **verb == Verb::Put).count();
+        let sent = b.calls.lock().iter().filter(|verb| **verb == BucketVerb::Put).count();
         assert!((8..50).contains(&sent), "{sent} copies in 5 s");
         assert!(b.raw.env().now().since(by) < Duration::from_secs(1));
     }
 
     #[tokio::test(start_paused = true)]
     async fn conflict_tells_what_stands_there_and_never_what_stood_before() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         let first = b.put(value("0")).await;
         b.faulty.get(&b.key).await.unwrap();
         b.put(value("1")).await;
-        b.befalls(Verb::Read, [Fault::Stale, Fault::Stale]);
-        let Put::Conflict(Some(found)) = write_once(&b.faulty, &b.key, value("2"), first).await.unwrap() else {
+        b.befalls(BucketVerb::Read, [Fault::Stale, Fault::Stale]);
+        let PutAnswer::Conflict(Some(found)) = write_once(&b.faulty, &b.key, value("2"), first).await.unwrap() else {
             panic!("a rival wrote")
         };
         assert_eq!(found.value.as_deref(), Some(&b"1"[..]));
-        b.befalls(Verb::Read, [Fault::Before]);
-        assert!(matches!(write_once(&b.faulty, &b.key, value("2"), first).await.unwrap(), Put::Conflict(Some(_))));
+        b.befalls(BucketVerb::Read, [Fault::Before]);
+        assert!(matches!(
+            write_once(&b.faulty, &b.key, value("2"), first).await.unwrap(),
+            PutAnswer::Conflict(Some(_))
+        ));
         assert_eq!(b.raw.purge(&b.key, found.revision).await.unwrap(), 1);
-        assert_eq!(write_once(&b.faulty, &b.key, value("2"), found.revision).await.unwrap(), Put::Conflict(None));
+        assert_eq!(write_once(&b.faulty, &b.key, value("2"), found.revision).await.unwrap(), PutAnswer::Conflict(None));
     }
 
     #[tokio::test(start_paused = true)]
     async fn read_is_never_older_than_one_before() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         for text in ["0", "1", "2"] {
             b.put(value(text)).await;
             b.faulty.get(&b.key).await.unwrap();
         }
         for fault in [Fault::Stale, Fault::Before] {
-            b.befalls(Verb::Read, [fault]);
+            b.befalls(BucketVerb::Read, [fault]);
             let found = b.faulty.get(&b.key).await.unwrap().expect("it stands there");
             assert_eq!(found.value.as_deref(), Some(&b"2"[..]), "{fault:?}");
 
             b.raw.env().sleep(NOTE_LIFETIME).await;
-            b.befalls(Verb::Read, [fault, fault]);
+            b.befalls(BucketVerb::Read, [fault, fault]);
             let found = b.faulty.get(&b.key).await.unwrap().expect("it stands there");
             assert_eq!(found.value.as_deref(), Some(&b"2"[..]), "{fault:?} after a long time");
         }
@@ -551,7 +564,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn key_is_read_again_after_an_unnoticed_loss_of_its_last_write() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         let env = b.raw.env();
         let kept = b.put(value("0")).await;
         b.faulty.notes().saw(&b.key, kept + 1, env.now());

@@ -11,15 +11,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::Head;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::StreamHead;
 use coordproto::slot::{DUTY_TTL_MAX, Slot};
 use futures_util::stream::{self, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 
 use super::listing::key_scan::{self, SCAN_IDLE_TIMEOUT};
 use super::listing::large;
-use super::{Bucket, KeyScan, Values};
+use super::{Bucket, KeyScan, ScanValues};
 use crate::env::Instant;
 
 /// How old a marker must be. This is the longest lease, so every node that read the record has stopped acting on it.
@@ -36,7 +36,7 @@ const SMALL_RECORD_BYTES: u64 = 1024;
 
 /// The result of sweeping one bucket.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Swept {
+pub struct SweepResult {
     /// Markers found that were old enough.
     pub found: u64,
     /// Markers removed, as counted by the broker. Markers that were already purged or overwritten do not count.
@@ -52,16 +52,16 @@ pub struct Swept {
 pub async fn coordination_markers<B: Bucket>(
     opened: &[(&Slot, B)],
     older_than: Duration,
-) -> Vec<(String, Result<Swept, Unknown>)> {
+) -> Vec<(String, Result<SweepResult, Unknown>)> {
     let mut results = Vec::new();
     for (_, bucket) in opened.iter().filter(|(slot, _)| slot.is_swept()) {
         let swept = sweep(bucket, older_than, bucket.env().now() + SWEEP_TIMEOUT).await;
         let name = bucket.name();
         match &swept {
-            Ok(Swept { found, removed, failed, trouble: Some(unknown) }) => {
+            Ok(SweepResult { found, removed, failed, trouble: Some(unknown) }) => {
                 tracing::warn!(bucket = name, found, removed, failed, %unknown, "coordination_markers_unswept");
             }
-            Ok(Swept { found, removed, .. }) => {
+            Ok(SweepResult { found, removed, .. }) => {
                 tracing::info!(bucket = name, found, removed, "coordination_markers_swept");
             }
             Err(unknown) => tracing::warn!(bucket = name, %unknown, "coordination_markers_unswept"),
@@ -75,7 +75,7 @@ pub async fn coordination_markers<B: Bucket>(
 ///
 /// # Errors
 /// Unknown without a clock or a scan. Nothing was removed then.
-pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> Result<Swept, Unknown> {
+pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> Result<SweepResult, Unknown> {
     let env = bucket.env();
     let timeout = || Unknown::settled("sweep", bucket.name(), Cause::Timeout);
     let clock_and_head = env.within(by, async {
@@ -93,7 +93,7 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     let FoundMarkers { markers, mut trouble } = if let Some(paged) = paged {
         paged
     } else {
-        let pass = env.within(by, bucket.pass(&Filter::every(), Values::Without, by)).await;
+        let pass = env.within(by, bucket.scan_keys(&KeyFilter::every(), ScanValues::Without, by)).await;
         markers_from_scan(bucket, pass.unwrap_or_else(|_| Err(timeout())).map_err(during)?, clock, older_than, by).await
     };
 
@@ -120,7 +120,7 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
         }
     }
     drop(purges);
-    Ok(Swept { found, removed, failed, trouble })
+    Ok(SweepResult { found, removed, failed, trouble })
 }
 
 /// The markers that are old enough to purge.
@@ -138,7 +138,7 @@ struct FoundMarkers {
 async fn markers_from_pages<B: Bucket>(
     bucket: &B,
     older_than: Duration,
-    head: &Head,
+    head: &StreamHead,
     by: Instant,
 ) -> Option<FoundMarkers> {
     let swept_through = &bucket.notes().swept_through;

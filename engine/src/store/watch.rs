@@ -12,8 +12,8 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{Finished, Version, is_news};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{CertifiedListing, KeyVersion, is_news};
 use futures_util::future::try_join;
 use tokio::sync::watch;
 
@@ -27,15 +27,15 @@ use crate::env::{Env, Instant};
 const CHANGE_WAIT: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// A watched bucket.
-pub struct Watch<P> {
+pub struct BucketWatch<P> {
     /// The bucket's content when the watch began.
     pub listing: Listing,
     /// The changes after the listing.
-    pub changes: Changes<P>,
+    pub changes: WatchChanges<P>,
 }
 
 /// The changes of a watched bucket, in order.
-pub struct Changes<P> {
+pub struct WatchChanges<P> {
     scan: P,
     env: Env,
     /// The name of the watch in its errors.
@@ -49,12 +49,12 @@ pub struct Changes<P> {
     last_reported: u64,
 }
 
-impl<P: KeyScan> Changes<P> {
+impl<P: KeyScan> WatchChanges<P> {
     /// The next change: a key and its new version.
     ///
     /// # Errors
     /// When a change may have been missed. The watch has ended; open it again.
-    pub async fn next(&mut self) -> Result<(Key, Version), Unknown> {
+    pub async fn next(&mut self) -> Result<(Key, KeyVersion), Unknown> {
         loop {
             let by = self.env.now() + CHANGE_WAIT;
             let delivery = match self.scan.next(by).await {
@@ -76,16 +76,20 @@ impl<P: KeyScan> Changes<P> {
 }
 
 /// Implements [`Bucket::watch`].
-pub(super) async fn watch<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Watch<B::KeyScan>, Unknown> {
+pub(super) async fn watch<B: Bucket>(
+    bucket: &B,
+    filter: &KeyFilter,
+    by: Instant,
+) -> Result<BucketWatch<B::KeyScan>, Unknown> {
     watch_since(bucket, filter, 0, by).await
 }
 
 /// A watch whose listing has every key that was live at a new barrier. A cut-off leader cannot certify it.
 pub(super) async fn watch_by_quorum<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     by: Instant,
-) -> Result<Watch<B::KeyScan>, Unknown> {
+) -> Result<BucketWatch<B::KeyScan>, Unknown> {
     let barrier = bucket.barrier(by).await.map_err(|unknown| unknown.during("watch", describe(bucket, filter)))?;
     watch_since(bucket, filter, barrier.revision, by).await
 }
@@ -93,10 +97,10 @@ pub(super) async fn watch_by_quorum<B: Bucket>(
 /// A watch that begins with an index at `revision` or later.
 async fn watch_since<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     revision: u64,
     by: Instant,
-) -> Result<Watch<B::KeyScan>, Unknown> {
+) -> Result<BucketWatch<B::KeyScan>, Unknown> {
     let opening = Box::pin(async {
         let has_index = watch::Sender::new(None);
         let has_consumer = watch::Sender::new(false);
@@ -107,11 +111,11 @@ async fn watch_since<B: Bucket>(
         };
         let read_records = key_scan::collect(bucket, filter, has_index.subscribe(), &has_consumer, by);
         let (index, (collected, scan)) = try_join(read_index, read_records).await?;
-        let Finished { live, gone } = certify(bucket, filter, &index, collected, by).await?;
+        let CertifiedListing { live, gone } = certify(bucket, filter, &index, collected, by).await?;
         let mut listed_revisions: HashMap<Key, u64> = gone.into_iter().collect();
         listed_revisions.extend(live.iter().map(|(key, version)| (key.clone(), version.revision)));
         let listing = listing_at(&index, live);
-        let changes = Changes {
+        let changes = WatchChanges {
             scan,
             env: bucket.env().clone(),
             description: describe(bucket, filter),
@@ -119,7 +123,7 @@ async fn watch_since<B: Bucket>(
             index_seq: index.last_seq,
             last_reported: 0,
         };
-        Ok(Watch { listing, changes })
+        Ok(BucketWatch { listing, changes })
     });
     let opened = bucket.env().within(by, opening).await.unwrap_or_else(|_| Err(timeout()));
     opened.map_err(|unknown| unknown.during("watch", describe(bucket, filter)))

@@ -3,20 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use coordproto::key::{Class, Filter};
+use coordproto::key::{KeyClass, KeyFilter};
 use engine::coordination::keeper::release_all;
 use engine::jiff::SignedDuration;
-use engine::lease::{Config, Leases};
+use engine::lease::{LeaseConfig, Leases};
 use engine::slots::buckets::Buckets;
 use engine::store::Bucket;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 use engine::{Acquire, Request};
 use futures_util::future::join_all;
 
 use crate::elections::{Pair, SECOND, TTL, hold, pair};
 
-type Lease = engine::Lease<Buckets<Faulty<Memory>>>;
+type Lease = engine::Lease<Buckets<FaultyStore<MemoryStore>>>;
 
 /// A pair whose first node has a presence, and this many seats under it.
 async fn bound(seats: usize) -> (Pair, Lease, Vec<Lease>) {
@@ -37,11 +37,11 @@ async fn bound(seats: usize) -> (Pair, Lease, Vec<Lease>) {
 }
 
 /// Counts the writes of the keys with this start.
-fn count_writes(link: &Faulty<Memory>, start: &'static str) -> impl Fn() -> u32 + use<> {
+fn count_writes(link: &FaultyStore<MemoryStore>, start: &'static str) -> impl Fn() -> u32 + use<> {
     let writes = Arc::new(AtomicU32::new(0));
     let counted = writes.clone();
     link.choose(move |call| {
-        counted.fetch_add((call.verb == Verb::Put && call.about.starts_with(start)).into(), Ordering::Relaxed);
+        counted.fetch_add((call.verb == BucketVerb::Put && call.about.starts_with(start)).into(), Ordering::Relaxed);
         Fault::None
     });
     move || writes.load(Ordering::Relaxed)
@@ -61,8 +61,8 @@ async fn bound_seats_are_written_three_times_in_their_ttl() {
 #[tokio::test(start_paused = true)]
 async fn purge_of_the_bucket_ends_every_seat_within_a_beat() {
     let (Pair { env, nodes, .. }, _presence, seats) = Box::pin(bound(3)).await;
-    let (_, leases) = nodes[1].buckets().iter().find(|(slot, _)| slot.name == "leases").unwrap();
-    leases.purge_all(&Filter::every(), 1000).await.unwrap();
+    let (_, leases) = nodes[1].buckets().opened().into_iter().find(|(slot, _)| slot.name == "leases").unwrap();
+    leases.purge_all(&KeyFilter::every(), 1000).await.unwrap();
     env.within(env.now() + TTL / 3, join_all(seats.iter().map(Lease::lost))).await.unwrap();
 }
 
@@ -85,7 +85,7 @@ async fn presence_is_released_only_after_its_seats() {
 
 #[tokio::test(start_paused = true)]
 async fn wrong_clock_of_the_leader_gives_a_bound_seat_no_second_holder() {
-    for change in [Memory::elect, Memory::set_clock] {
+    for change in [MemoryStore::elect, MemoryStore::set_clock] {
         // An hour ahead deletes the records, and a claim then waits for the seat TTL.
         for (seconds, within) in [(20, TTL), (300, TTL), (-3600, TTL), (3600, TTL * 20)] {
             let (Pair { env, memory, links, nodes: [_holder, rival] }, _presence, seats) = Box::pin(bound(1)).await;
@@ -126,8 +126,9 @@ async fn presence_that_one_node_has_seen_expire_stays_ended_after_an_election() 
     assert!(nodes[1].names("node").await.unwrap().is_empty());
     env.sleep(SECOND).await;
     memory.elect(SignedDuration::ZERO);
-    let new = Leases::open(env, &memory, &Config { prefix: "t".to_owned(), ..Config::default() }).await.unwrap();
-    assert!(new.names(&Class::node()).await.unwrap().is_empty());
+    let new =
+        Leases::open(env, &memory, &LeaseConfig { prefix: "t".to_owned(), ..LeaseConfig::default() }).await.unwrap();
+    assert!(new.names(&KeyClass::node()).await.unwrap().is_empty());
 }
 
 #[tokio::test(start_paused = true)]

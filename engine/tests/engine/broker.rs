@@ -6,7 +6,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use async_nats::Client;
-use engine::broker::{Access, Auth, BrokerError, Cluster, Exit, Settings, Storage, Store, Tls};
+use engine::broker::{
+    Access, Auth, BrokerError, ClusterOptions, DataLocation, EmbeddedCluster, ServerExit, StreamStorage, Tls,
+};
 use engine::env::Env;
 use kit::Wait;
 use rustix::process::{Pid, Signal, kill_process};
@@ -14,13 +16,13 @@ use serde_json::{Value, json};
 
 const READY: Duration = Duration::from_secs(60);
 
-fn settings(members: u8, store: Store) -> Settings {
+fn settings(members: u8, store: DataLocation) -> ClusterOptions {
     // Longer than the default, because several test suites may share two cores.
-    Settings { store, ready_within: READY, ..Settings::new(members) }
+    ClusterOptions { store, ready_within: READY, ..ClusterOptions::new(members) }
 }
 
-async fn start(members: u8, store: Store) -> Cluster {
-    Cluster::start(settings(members, store), Env::system()).await.expect("the cluster starts")
+async fn start(members: u8, store: DataLocation) -> EmbeddedCluster {
+    EmbeddedCluster::start(settings(members, store), Env::system()).await.expect("the cluster starts")
 }
 
 /// Connects. Retries, because a server closes a connection whose client authenticates slowly.
@@ -38,11 +40,11 @@ async fn connect(access: &Access) -> Client {
 
 /// Starts a cluster in a directory that another one just left. A process that another test starts at this moment may still
 /// hold the lock for a short time.
-async fn start_again(members: u8, directory: &Path) -> Result<Cluster, BrokerError> {
+async fn start_again(members: u8, directory: &Path) -> Result<EmbeddedCluster, BrokerError> {
     let env = Env::system();
     let deadline = env.now() + READY;
     loop {
-        match Cluster::start(settings(members, Store::Kept(directory.to_owned())), env.clone()).await {
+        match EmbeddedCluster::start(settings(members, DataLocation::Kept(directory.to_owned())), env.clone()).await {
             Err(BrokerError::InUse { .. }) if env.now() < deadline => {}
             told => return told,
         }
@@ -96,7 +98,7 @@ fn state_in(directory: &Path) -> Option<char> {
     stat.rsplit_once(") ").and_then(|(_, rest)| rest.chars().next()).filter(|state| *state != 'Z')
 }
 
-fn pids(cluster: &Cluster) -> Vec<u32> {
+fn pids(cluster: &EmbeddedCluster) -> Vec<u32> {
     cluster.members().iter().map(|member| member.pid().expect("every member runs")).collect()
 }
 
@@ -110,9 +112,9 @@ async fn until(env: &Env, what: &str, mut holds: impl FnMut() -> bool) {
 
 #[tokio::test]
 async fn one_member_keeps_its_data_and_its_port_over_a_kill() {
-    let cluster = start(1, Store::Temporary).await;
+    let cluster = start(1, DataLocation::Temporary).await;
     let directory = cluster.directory().to_owned();
-    assert_eq!(cluster.storage(), Storage::File);
+    assert_eq!(cluster.storage(), StreamStorage::File);
     assert_eq!(mode(&directory.join("n1")), 0o700);
     assert_eq!(mode(&directory.join("n1/nats.conf")), 0o600);
 
@@ -126,7 +128,7 @@ async fn one_member_keeps_its_data_and_its_port_over_a_kill() {
     assert!(!member.is_running());
     assert!(matches!(member.pause().await, Err(BrokerError::Running { running: false, .. })));
     let exits = cluster.exits();
-    let [Exit { member: name, run: 1, pid, status, expected: true, last_lines, .. }] = exits.as_slice() else {
+    let [ServerExit { member: name, run: 1, pid, status, expected: true, last_lines, .. }] = exits.as_slice() else {
         panic!("one end that was asked for: {exits:?}")
     };
     assert_eq!((name.as_str(), *pid, status.as_str()), ("n1", before, "signal: 9 (SIGKILL)"));
@@ -147,7 +149,7 @@ async fn one_member_keeps_its_data_and_its_port_over_a_kill() {
 #[tokio::test]
 async fn three_members_acknowledge_report_a_crash_and_leave_nothing_behind() {
     let env = Env::system();
-    let cluster = start(3, Store::Temporary).await;
+    let cluster = start(3, DataLocation::Temporary).await;
     let client = connect(cluster.access()).await;
     create_stream(&client, 3, "file").await;
     write(&client).await;
@@ -216,13 +218,13 @@ async fn three_members_acknowledge_report_a_crash_and_leave_nothing_behind() {
 async fn a_kept_directory_serves_one_cluster_at_a_time_and_one_size() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("kept");
-    let kept = || Store::Kept(directory.clone());
+    let kept = || DataLocation::Kept(directory.clone());
     let cluster = start(1, kept()).await;
     let client = connect(cluster.access()).await;
     create_stream(&client, 1, "file").await;
     write(&client).await;
 
-    let second = Cluster::start(settings(1, kept()), Env::system()).await.map(drop).unwrap_err();
+    let second = EmbeddedCluster::start(settings(1, kept()), Env::system()).await.map(drop).unwrap_err();
     let BrokerError::InUse { path, holder } = &second else { panic!("{second}") };
     assert_eq!((path, holder), (&directory, &std::process::id().to_string()));
 
@@ -237,8 +239,8 @@ async fn a_kept_directory_serves_one_cluster_at_a_time_and_one_size() {
 
 #[tokio::test]
 async fn nobody_gets_in_without_the_password() {
-    let cluster = start(1, Store::Memory).await;
-    assert_eq!(cluster.storage(), Storage::Memory);
+    let cluster = start(1, DataLocation::Memory).await;
+    assert_eq!(cluster.storage(), StreamStorage::Memory);
     let exposed = cluster.access().exposed();
     let Auth::Password { password, .. } = cluster.access().auth() else { panic!("a user with a password") };
     assert_eq!(password.expose().len(), 32);
@@ -259,7 +261,10 @@ async fn nobody_gets_in_without_the_password() {
 async fn sizes_without_a_majority_to_lose_are_refused() {
     for (members, rule) in [(0, "at least one"), (2, "two members have no majority to lose"), (4, "even"), (7, "five")]
     {
-        let error = Cluster::start(settings(members, Store::Temporary), Env::system()).await.map(drop).unwrap_err();
+        let error = EmbeddedCluster::start(settings(members, DataLocation::Temporary), Env::system())
+            .await
+            .map(drop)
+            .unwrap_err();
         assert!(matches!(error, BrokerError::Settings(_)));
         assert!(error.to_string().contains(rule), "{members}: {error}");
     }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use engine::broker::{Access, ClientCertificate, Cluster, Lookup, Settings, Tls, resolve};
+use engine::broker::{Access, BinaryLookup, ClientCertificate, ClusterOptions, EmbeddedCluster, Tls, resolve};
 use engine::env::Env;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 
@@ -32,7 +32,7 @@ fn certificate(dir: &Path, name: &str, issuer: &CertifiedIssuer<'_, KeyPair>) ->
 
 /// Starts a server that requires client certificates. Returns it with its port.
 async fn serve(dir: &Path, env: &Env) -> (Server, u16) {
-    let binary = resolve(&Lookup::system(), env).await.expect("a nats-server").path;
+    let binary = resolve(&BinaryLookup::system(), env).await.expect("a nats-server").path;
     let config = "listen: \"127.0.0.1:-1\"\nports_file_dir: \".\"\n\
                   authorization { user: ann, password: \"p@ss\" }\n\
                   tls { cert_file: server.pem, key_file: server.key, ca_file: ca.pem, verify: true }\n";
@@ -99,8 +99,8 @@ async fn an_authority_is_not_passed_over_because_the_server_speaks_no_tls() {
     let ca = dir.path().join("ca.pem");
     fs::write(&ca, CertificateParams::new(Vec::new()).unwrap().self_signed(&key).unwrap().pem()).unwrap();
     // Longer than the default, because several test suites may share two cores.
-    let settings = Settings { ready_within: Duration::from_secs(60), ..Settings::new(1) };
-    let plain = Cluster::start(settings, Env::system()).await.unwrap();
+    let settings = ClusterOptions { ready_within: Duration::from_secs(60), ..ClusterOptions::new(1) };
+    let plain = EmbeddedCluster::start(settings, Env::system()).await.unwrap();
     let url = plain.access().exposed();
     connected(&url, None, None).await;
     connect(&url, Some(ca), None).await.expect_err("nobody has vouched for this server");

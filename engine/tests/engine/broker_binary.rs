@@ -1,44 +1,24 @@
 //! Tests [`engine::broker::resolve()`]: which nats-server runs, and the error if none can.
 #![cfg(target_os = "linux")]
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use engine::broker::{
-    BrokerError, Cluster, Lookup, NodeBroker, NodeSettings, ServerState, Settings, Source, Store, Unresolved, resolve,
+    BinaryLookup, BinarySource, BrokerError, ClusterOptions, EmbeddedCluster, NoServerFound, resolve,
 };
 use engine::env::Env;
-use rustix::process::{Pid, Signal, kill_process};
-
-/// Writes an executable script from another process. If this process had it open while another test forks, it could not be
-/// run.
-fn script(dir: &Path, name: &str, body: &str) -> PathBuf {
-    let path = dir.join(name);
-    let mut writer = Command::new("/bin/sh")
-        .args(["-c", "cat >\"$0\" && chmod 755 \"$0\""])
-        .arg(&path)
-        .stdin(Stdio::piped())
-        .spawn()
-        .expect("a shell");
-    let mut input = writer.stdin.take().expect("a pipe");
-    write!(input, "#!/bin/sh\n{body}\n").expect("the script is written");
-    drop(input);
-    assert!(writer.wait().expect("the shell ends").success());
-    path
-}
+use kit::script;
 
 /// Searches only in `dir`.
-fn only_in(dir: &Path) -> Lookup {
-    Lookup { explicit: None, path: dir.into(), cache: Some(dir.join("cache")) }
+fn only_in(dir: &Path) -> BinaryLookup {
+    BinaryLookup { explicit: None, path: dir.into(), cache: Some(dir.join("cache")) }
 }
 
-async fn refused(lookup: &Lookup) -> Unresolved {
+async fn refused(lookup: &BinaryLookup) -> NoServerFound {
     resolve(lookup, &Env::system()).await.expect_err("there is nothing to find")
 }
 
-fn reason(error: &Unresolved, source: Source) -> &str {
+fn reason(error: &NoServerFound, source: BinarySource) -> &str {
     &error.tried.iter().find(|tried| tried.source == source).expect("the step was tried").reason
 }
 
@@ -46,7 +26,7 @@ fn reason(error: &Unresolved, source: Source) -> &str {
 async fn an_explicit_path_is_used_or_nothing_is() {
     let dir = tempfile::tempdir().unwrap();
     script(dir.path(), "nats-server", "echo nats-server: v2.15.1");
-    let at = |path: PathBuf| Lookup { explicit: Some(path), ..only_in(dir.path()) };
+    let at = |path: PathBuf| BinaryLookup { explicit: Some(path), ..only_in(dir.path()) };
 
     let missing = refused(&at(dir.path().join("nowhere"))).await;
     assert_eq!(missing.tried.len(), 1);
@@ -57,7 +37,7 @@ async fn an_explicit_path_is_used_or_nothing_is() {
     // A relative path starts at the working directory, and is not searched on `PATH`.
     let here = std::env::current_dir().unwrap().join("nats-server");
     let relative = refused(&at("nats-server".into())).await;
-    assert!(reason(&relative, Source::Explicit).starts_with(&format!("{}: ", here.display())), "{relative}");
+    assert!(reason(&relative, BinarySource::Explicit).starts_with(&format!("{}: ", here.display())), "{relative}");
 
     let old = script(dir.path(), "old", "echo nats-server: v2.10.0");
     assert!(refused(&at(old)).await.to_string().contains("/old: version 2.10.0 is older than 2.15.1"));
@@ -66,7 +46,7 @@ async fn an_explicit_path_is_used_or_nothing_is() {
 
     let newer = script(dir.path(), "newer", "echo nats-server: v2.16.3");
     let found = resolve(&at(newer.clone()), &Env::system()).await.unwrap();
-    assert_eq!((found.path, found.version.as_str(), found.source), (newer, "2.16.3", Source::Explicit));
+    assert_eq!((found.path, found.version.as_str(), found.source), (newer, "2.16.3", BinarySource::Explicit));
 }
 
 #[cfg(not(feature = "bundled"))]
@@ -75,12 +55,12 @@ async fn a_server_on_the_path_is_used_if_it_is_new_enough() {
     let dir = tempfile::tempdir().unwrap();
     let path = script(dir.path(), "nats-server", "echo nats-server: v2.15.1");
     let found = resolve(&only_in(dir.path()), &Env::system()).await.unwrap();
-    assert_eq!((found.path, found.source), (path, Source::Path));
+    assert_eq!((found.path, found.source), (path, BinarySource::Path));
 
     script(dir.path(), "nats-server", "echo nats-server: v2.10.0");
     let error = refused(&only_in(dir.path())).await;
-    assert!(reason(&error, Source::Path).ends_with("version 2.10.0 is older than 2.15.1"), "{error}");
-    assert_eq!(reason(&error, Source::Provisioned), "no python3 on PATH");
+    assert!(reason(&error, BinarySource::Path).ends_with("version 2.10.0 is older than 2.15.1"), "{error}");
+    assert_eq!(reason(&error, BinarySource::Provisioned), "no python3 on PATH");
 }
 
 #[cfg(not(feature = "bundled"))]
@@ -89,94 +69,11 @@ async fn later_series_first_on_the_path_is_skipped() {
     let [first, second] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     script(first.path(), "nats-server", "echo nats-server: v2.16.0");
     let error = refused(&only_in(first.path())).await;
-    assert!(reason(&error, Source::Path).contains("version 2.16.0 is later than 2.15"), "{error}");
+    assert!(reason(&error, BinarySource::Path).contains("version 2.16.0 is later than 2.15"), "{error}");
 
     let verified = script(second.path(), "nats-server", "echo nats-server: v2.15.7");
     let path = std::env::join_paths([first.path(), second.path()]).unwrap();
-    assert_eq!(resolve(&Lookup { path, ..only_in(first.path()) }, &Env::system()).await.unwrap().path, verified);
-}
-
-/// The real server as `dir/version/nats-server`, which reports this version.
-async fn server_of_version(dir: &Path, version: &str) -> PathBuf {
-    let real = resolve(&Lookup::system(), &Env::system()).await.expect("a server").path;
-    let dir = dir.join(version);
-    std::fs::create_dir_all(&dir).expect("a directory");
-    let body = format!("[ \"$1\" = --version ] && echo v{version} && exit\nexec '{}' \"$@\"", real.display());
-    script(&dir, "nats-server", &body)
-}
-
-fn given(server: &Path) -> Lookup {
-    Lookup { explicit: Some(server.to_owned()), ..Lookup::system() }
-}
-
-/// Starts and stops the server of a lone node.
-async fn run_node(directory: &Path, lookup: Lookup) -> Result<(), BrokerError> {
-    let settings = NodeSettings { directory: Some(directory.to_owned()), lookup, ..NodeSettings::new("n1") };
-    NodeBroker::start(settings, Env::system()).await?.stop().await
-}
-
-#[tokio::test]
-async fn older_series_is_refused_on_the_store_of_a_later_one() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = dir.path().join("node");
-    let older = server_of_version(dir.path(), "2.15.1").await;
-    let patched = server_of_version(dir.path(), "2.15.9").await;
-    let later = server_of_version(dir.path(), "2.16.0").await;
-    for server in [&patched, &older, &later] {
-        run_node(&store, given(server)).await.unwrap();
-    }
-    for lookup in [Lookup::system(), given(&older)] {
-        let error = run_node(&store, lookup).await.unwrap_err().to_string();
-        assert!(error.contains("nats-server 2.16 wrote it") && error.contains("CREWLET_NATS_SERVER"), "{error}");
-    }
-    run_node(&store, given(&later)).await.unwrap();
-    std::fs::remove_dir_all(store.join("server")).unwrap();
-    run_node(&store, given(&older)).await.unwrap();
-
-    let of_program = |server: &Path| {
-        let store = Store::Kept(dir.path().join("program"));
-        Cluster::start(Settings { store, lookup: given(server), ..Settings::new(1) }, Env::system())
-    };
-    of_program(&later).await.unwrap().stop().await.unwrap();
-    assert!(matches!(of_program(&older).await, Err(BrokerError::OlderServer { .. })));
-}
-
-#[cfg(not(feature = "bundled"))]
-#[tokio::test]
-async fn store_without_a_note_is_refused_only_behind_a_later_server_on_the_path() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = dir.path().join("node");
-    let older = server_of_version(dir.path(), "2.15.1").await;
-    let later = server_of_version(dir.path(), "2.16.0").await;
-    let on_path = |servers: [&Path; 2]| {
-        let path = std::env::join_paths(servers.map(|server| server.parent().unwrap())).unwrap();
-        Lookup { path, ..only_in(dir.path()) }
-    };
-    let remove_note = || std::fs::remove_file(store.join("server/series")).unwrap();
-    for _new_and_noted in 0..2 {
-        run_node(&store, on_path([&later, &older])).await.unwrap();
-    }
-    remove_note();
-    let error = run_node(&store, on_path([&later, &older])).await.unwrap_err().to_string();
-    assert!(error.contains("2.16.0/nats-server is of a later") && error.contains("CREWLET_NATS_SERVER"), "{error}");
-    run_node(&store, on_path([&older, &later])).await.unwrap();
-    remove_note();
-    run_node(&store, given(&older)).await.unwrap();
-}
-
-#[tokio::test]
-async fn server_replaced_by_a_later_series_is_not_started_again() {
-    let env = Env::system();
-    let dir = tempfile::tempdir().unwrap();
-    let server = server_of_version(dir.path(), "2.15.1").await;
-    let settings = NodeSettings { lookup: given(&server), ..NodeSettings::new("n1") };
-    let broker = NodeBroker::start(settings, env.clone()).await.unwrap();
-    std::fs::rename(server_of_version(dir.path(), "2.16.0").await, &server).unwrap();
-    kill_process(Pid::from_raw(broker.pid().unwrap().cast_signed()).unwrap(), Signal::KILL).unwrap();
-    let mut state = broker.state();
-    let is_named = |state: &ServerState| matches!(state, ServerState::Restarting { why, .. } if why.contains("2.16.0 has replaced 2.15.1"));
-    env.within(env.now() + Duration::from_secs(30), state.wait_for(is_named)).await.unwrap().unwrap();
-    assert_eq!(broker.pid(), None);
+    assert_eq!(resolve(&BinaryLookup { path, ..only_in(first.path()) }, &Env::system()).await.unwrap().path, verified);
 }
 
 #[cfg(not(feature = "bundled"))]
@@ -199,9 +96,9 @@ async fn an_error_tells_every_step_and_three_ways_out() {
     let said = "echo 'WARNING: Connection refused' >&2; echo 'ERROR: No matching distribution found' >&2; exit 1";
     script(dir.path(), "python3", said);
     let error = refused(&only_in(dir.path())).await;
-    let reason = reason(&error, Source::Provisioned);
+    let reason = reason(&error, BinarySource::Provisioned);
     assert!(reason.ends_with("No matching distribution found; before that, WARNING: Connection refused"), "{reason}");
-    let homeless = Lookup { cache: None, ..only_in(dir.path()) };
+    let homeless = BinaryLookup { cache: None, ..only_in(dir.path()) };
     assert!(refused(&homeless).await.to_string().contains("neither XDG_CACHE_HOME nor HOME is set"));
 }
 
@@ -222,9 +119,9 @@ async fn a_wheel_with_another_digest_is_not_unpacked() {
     // The script needs the system's tools.
     let mut path = std::ffi::OsString::from(dir.path());
     path.push(":/usr/bin:/bin");
-    let lookup = Lookup { path: std::env::join_paths([dir.path()]).unwrap(), ..only_in(dir.path()) };
-    let error = refused(&Lookup { path, ..lookup }).await;
-    assert!(reason(&error, Source::Provisioned).contains("SHA-256 is "), "{error}");
+    let lookup = BinaryLookup { path: std::env::join_paths([dir.path()]).unwrap(), ..only_in(dir.path()) };
+    let error = refused(&BinaryLookup { path, ..lookup }).await;
+    assert!(reason(&error, BinarySource::Provisioned).contains("SHA-256 is "), "{error}");
     assert!(!dir.path().join("unpacked").exists());
     let kept: Vec<_> = walk(&dir.path().join("cache"));
     assert_eq!(kept, Vec::<PathBuf>::new(), "nothing is left in the cache");
@@ -242,27 +139,27 @@ async fn two_at_once_provision_one_copy_and_a_broken_one_is_replaced() {
     let env = Env::system();
     let dir = tempfile::tempdir().unwrap();
     // The machine's own Python, without a nats-server next to it.
-    let lookup = Lookup { explicit: None, cache: Some(dir.path().to_owned()), path: python_only(dir.path()) };
+    let lookup = BinaryLookup { explicit: None, cache: Some(dir.path().to_owned()), path: python_only(dir.path()) };
     let (one, two) = tokio::join!(resolve(&lookup, &env), resolve(&lookup, &env));
     let (one, two) = (one.unwrap(), two.unwrap());
-    assert_eq!((one.source, two.source), (Source::Provisioned, Source::Provisioned));
+    assert_eq!((one.source, two.source), (BinarySource::Provisioned, BinarySource::Provisioned));
     assert_eq!(one.path, two.path);
     assert_eq!(walk(&dir.path().join("crewlet")), std::slice::from_ref(&one.path));
-    assert_eq!(resolve(&lookup, &env).await.unwrap().source, Source::Cache);
+    assert_eq!(resolve(&lookup, &env).await.unwrap().source, BinarySource::Cache);
 
     let whole = std::fs::metadata(&one.path).unwrap().len();
     std::fs::File::options().write(true).open(&one.path).unwrap().set_len(whole / 2).unwrap();
-    assert_eq!(resolve(&lookup, &env).await.unwrap().source, Source::Provisioned);
+    assert_eq!(resolve(&lookup, &env).await.unwrap().source, BinarySource::Provisioned);
     assert_eq!(std::fs::metadata(&one.path).unwrap().len(), whole);
 
     // A suitable server on the search path wins over the download, and an old one does not.
-    for (version, source) in [("2.15.1", Source::Path), ("2.10.0", Source::Cache)] {
+    for (version, source) in [("2.15.1", BinarySource::Path), ("2.10.0", BinarySource::Cache)] {
         script(&dir.path().join("bin"), "nats-server", &format!("echo nats-server: v{version}"));
         assert_eq!(resolve(&lookup, &env).await.unwrap().source, source);
     }
     let later = script(dir.path(), "nats-server", "echo nats-server: v2.15.1");
     let path = std::env::join_paths([&dir.path().join("bin"), dir.path()]).unwrap();
-    assert_eq!(resolve(&Lookup { path, ..lookup }, &env).await.unwrap().path, later);
+    assert_eq!(resolve(&BinaryLookup { path, ..lookup }, &env).await.unwrap().path, later);
 }
 
 /// A search path with only the machine's `python3`.
@@ -284,8 +181,11 @@ async fn a_server_that_ends_at_once_is_told_at_once() {
     let body = "[ \"$1\" = --version ] && { echo nats-server: v2.15.1; exit 0; }
                 echo \"nats-server: $2:1:1: unknown field\" >&2; exit 3";
     let explicit = Some(script(dir.path(), "nats-server", body));
-    let lookup = Lookup { explicit, ..only_in(dir.path()) };
-    let error = Cluster::start(Settings { lookup, ..Settings::new(3) }, Env::system()).await.map(drop).unwrap_err();
+    let lookup = BinaryLookup { explicit, ..only_in(dir.path()) };
+    let error = EmbeddedCluster::start(ClusterOptions { lookup, ..ClusterOptions::new(3) }, Env::system())
+        .await
+        .map(drop)
+        .unwrap_err();
     let BrokerError::Exited { exit } = &error else { panic!("{error}") };
     assert_eq!(exit.status, "exit status: 3");
     assert!(error.to_string().ends_with("nats.conf:1:1: unknown field"), "{error}");
@@ -299,9 +199,9 @@ async fn the_baked_binary_needs_neither_a_cache_nor_python() {
     let lookup = only_in(dir.path());
     let (one, two) = tokio::join!(resolve(&lookup, &env), resolve(&lookup, &env));
     let (one, two) = (one.unwrap(), two.unwrap());
-    assert_eq!((one.source, two.source), (Source::Bundled, Source::Bundled));
+    assert_eq!((one.source, two.source), (BinarySource::Bundled, BinarySource::Bundled));
     assert_eq!(walk(dir.path()), std::slice::from_ref(&one.path));
     std::fs::write(&one.path, "broken").unwrap();
-    let cluster = Cluster::start(Settings { lookup, ..Settings::new(1) }, env).await.unwrap();
+    let cluster = EmbeddedCluster::start(ClusterOptions { lookup, ..ClusterOptions::new(1) }, env).await.unwrap();
     cluster.stop().await.unwrap();
 }

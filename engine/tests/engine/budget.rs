@@ -12,21 +12,21 @@ use engine::Error;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
 use engine::slots::budgets::{Caps, Terms};
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 
 use crate::elections::SECOND;
 use crate::processes::Processes;
 
 const DAY_SECONDS: u32 = 24 * 60 * 60;
 
-type Budget = engine::Budget<Buckets<Faulty<Memory>>>;
+type Budget = engine::Budget<Buckets<FaultyStore<MemoryStore>>>;
 
 /// The account `ada` in two processes. It may spend 1,000 tokens a month, and the budget 1,500.
 struct SharedAccount {
     env: Env,
     /// The connection of `own`.
-    link: Faulty<Memory>,
+    link: FaultyStore<MemoryStore>,
     own: Budget,
     other: Budget,
     /// The whole budget, in the other process.
@@ -58,7 +58,7 @@ impl SharedAccount {
     fn break_link_at(&self, text: &'static str, fault: Fault) {
         let mut is_broken = false;
         self.link.choose(move |call| {
-            is_broken |= call.verb == Verb::Put && call.about.contains(text);
+            is_broken |= call.verb == BucketVerb::Put && call.about.contains(text);
             if is_broken { fault } else { Fault::None }
         });
     }

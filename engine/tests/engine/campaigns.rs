@@ -1,7 +1,7 @@
 //! Candidates, their values, and what observers and watchers see, on a store in memory.
 
 use engine::store::faulty::Fault;
-use engine::store::memory::Memory;
+use engine::store::memory::MemoryStore;
 use engine::{Error, Observer};
 use serde_json::json;
 
@@ -156,7 +156,7 @@ async fn new_holder_never_shows_the_status_of_the_last() {
 #[tokio::test(start_paused = true)]
 async fn election_for_a_seat_or_with_a_huge_value_is_a_bad_argument() {
     let processes = Processes::new();
-    let node = processes.open_over::<Memory>("a", &processes.memory).await;
+    let node = processes.open_over::<MemoryStore>("a", &processes.memory).await;
     assert!(matches!(node.observe("node:a"), Err(Error::BadArgument(_))));
     assert!(matches!(Box::pin(node.campaign("seat:a", TTL, "")).await, Err(Error::BadArgument(_))));
     let huge = "x".repeat(10 << 20);

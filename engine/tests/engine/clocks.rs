@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
-use coordproto::backup::Cursor;
+use coordproto::listing::PageCursor;
 use coordproto::window::{Period, Windows, Zone};
 use engine::Acquire;
 use engine::jiff::SignedDuration;
 use engine::store::faulty::Fault;
-use engine::store::memory::Memory;
+use engine::store::memory::MemoryStore;
 
 use crate::elections::{Pair, SECOND, TTL, hold, pair};
 
 impl Pair {
     /// Cuts the holder of a lease off, and changes the store's clock. Returns after what time the other node got the lease.
-    async fn taken_over(&self, name: &str, change: impl Fn(&Memory)) -> Duration {
+    async fn taken_over(&self, name: &str, change: impl Fn(&MemoryStore)) -> Duration {
         let Pair { env, memory, links, nodes: [holder, rival] } = self;
         let (class, began) = (name.split_once(':').unwrap().0, env.now());
         let lease = hold(holder, name).await;
@@ -39,7 +39,7 @@ impl Pair {
 
 #[tokio::test(start_paused = true)]
 async fn leader_whose_clock_is_ahead_gives_no_second_holder() {
-    for change in [Memory::elect, Memory::set_clock] {
+    for change in [MemoryStore::elect, MemoryStore::set_clock] {
         for (name, seconds) in [("lock:a", 20), ("lock:a", 3600), ("seat:a", 20), ("seat:a", 3600)] {
             let took =
                 Box::pin(pair().await.taken_over(name, |memory| change(memory, SignedDuration::from_secs(seconds))))
@@ -81,10 +81,10 @@ async fn counter_that_a_leader_far_behind_wrote_lasts_after_a_restamp() {
             node.budgets().post_charge_seat(&seat.to_string(), 1, &windows).await.unwrap();
         }
         node.budgets().post_charge("ada", 7, &windows).await.unwrap();
-        assert_eq!(node.budgets().restamp(env.wall() - 31 * day, &mut Cursor::default()).await, Ok(false));
+        assert_eq!(node.budgets().restamp(env.wall() - 31 * day, &mut PageCursor::default()).await, Ok(false));
         memory.elect(SignedDuration::ZERO);
         if restamps {
-            assert_eq!(node.budgets().restamp(env.wall() - 31 * day, &mut Cursor::default()).await, Ok(true));
+            assert_eq!(node.budgets().restamp(env.wall() - 31 * day, &mut PageCursor::default()).await, Ok(true));
         }
         memory.set_clock(2 * day);
         assert_eq!(other.budgets().used_org(&windows).await.unwrap()[Period::Month].spent, spent);

@@ -2,18 +2,20 @@
 
 use std::time::Duration;
 
-use engine::broker::{Cluster, Settings, Tls};
+use engine::broker::{ClusterOptions, EmbeddedCluster, Tls};
 use engine::env::Env;
+use engine::slots::rate::Permit;
 use engine::{Error, connect_to};
+use futures_util::future::join_all;
 use kit::Authority;
 
-pub(crate) async fn broker() -> Cluster {
+pub(crate) async fn broker() -> EmbeddedCluster {
     // Longer than the default, because several test suites may share two cores.
-    let settings = Settings { ready_within: Duration::from_secs(60), ..Settings::new(1) };
-    Cluster::start(settings, Env::system()).await.unwrap()
+    let settings = ClusterOptions { ready_within: Duration::from_secs(60), ..ClusterOptions::new(1) };
+    EmbeddedCluster::start(settings, Env::system()).await.unwrap()
 }
 
-async fn streams(broker: &Cluster) -> u64 {
+async fn streams(broker: &EmbeddedCluster) -> u64 {
     let options = broker.access().connect_options().await.unwrap();
     let client = Box::pin(options.connect(broker.access().urls())).await.unwrap();
     let reply = client.request("$JS.API.INFO", "".into()).await.unwrap();
@@ -25,16 +27,16 @@ async fn connect_to_applies_tls_and_credentials() {
     let broker = broker().await;
     let dir = tempfile::tempdir().unwrap();
     let tls = Tls { ca: Some(Authority::new(dir.path(), "ca").file), client: None };
-    let connect = || connect_to(broker.access().clone()).leases_only().within(Duration::from_secs(2));
+    let connect = || connect_to(broker.access().clone()).within(Duration::from_secs(2));
     assert!(matches!(connect().tls(tls).await, Err(Error::Connect(_))), "the broker has no TLS");
     assert!(matches!(connect().credentials(dir.path().join("missing.creds")).await, Err(Error::Access(_))));
     assert_eq!(streams(&broker).await, 0);
 }
 
 #[tokio::test]
-async fn leases_only_opens_only_the_buckets_in_use() {
+async fn handle_opens_each_bucket_at_its_first_use() {
     let broker = broker().await;
-    let program = connect_to(broker.access().clone()).leases_only().await.unwrap();
+    let program = connect_to(broker.access().clone()).await.unwrap();
     let lease = program.wait_for("lock:report", Duration::from_secs(30)).await.unwrap();
     assert_eq!(streams(&broker).await, 3);
     program.budget("models", "UTC").await.unwrap();
@@ -44,7 +46,11 @@ async fn leases_only_opens_only_the_buckets_in_use() {
     shards.leave().await;
     assert_eq!(streams(&broker).await, 4);
 
-    let node = connect_to(broker.access().clone()).await.unwrap();
+    let calls = (0..50).map(|_| program.rate().allow("mail", 50, Duration::from_secs(1), program.now()));
+    assert!(join_all(calls).await.iter().any(|answer| *answer == Ok(Permit::Allowed)));
+    assert_eq!(streams(&broker).await, 5);
+
+    let node = connect_to(broker.access().clone()).all_buckets().await.unwrap();
     assert_eq!(node.holder("lock:report").await.unwrap().unwrap().epoch, lease.token());
     assert_eq!(streams(&broker).await, 24);
 }
@@ -52,7 +58,7 @@ async fn leases_only_opens_only_the_buckets_in_use() {
 #[tokio::test]
 async fn group_spares_a_fleet_whose_buckets_are_named_like_those_of_an_older_group() {
     let broker = broker().await;
-    let connect = |prefix| connect_to(broker.access().clone()).prefix(prefix).leases_only();
+    let connect = |prefix| connect_to(broker.access().clone()).prefix(prefix);
     let other_fleet = connect("acme-group-eu").await.unwrap();
     let lock = other_fleet.wait_for("lock:report", Duration::from_secs(60)).await.unwrap();
     let fleet = connect("acme").await.unwrap();
@@ -66,7 +72,7 @@ async fn group_spares_a_fleet_whose_buckets_are_named_like_those_of_an_older_gro
 #[tokio::test]
 async fn metrics_count_the_shards_and_the_charges_of_a_program() {
     let broker = broker().await;
-    let program = connect_to(broker.access().clone()).leases_only().await.unwrap();
+    let program = connect_to(broker.access().clone()).await.unwrap();
     let budget = program.budget("models", "UTC").await.unwrap();
     for _ in 0..20 {
         budget.charge(1).await.unwrap().unwrap();

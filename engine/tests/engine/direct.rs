@@ -5,32 +5,35 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::api::requests::{Storage, StreamConfig};
-use coordproto::api::{Marker, Put};
-use engine::broker::{Cluster, Settings};
+use coordproto::jetstream::requests::{StorageType, StreamConfig};
+use coordproto::jetstream::{PublishVerdict, RemovalMarker};
+use engine::broker::{ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
-use engine::jetstream::{BatchGet, Jetstream, Kind, Meter, Options, Record, Snapshot, Tombstone, Values, Write};
+use engine::jetstream::{
+    BatchGet, BatchSnapshot, ConnectionOptions, CostMeter, Jetstream, MarkerKind, PublishOptions, RequestKind,
+    ScanValues, StreamRecord,
+};
 use engine::tasks;
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use kit::Wait;
 
 const STREAM: &str = "KV_t";
 
-async fn cluster(members: u8) -> Cluster {
+async fn cluster(members: u8) -> EmbeddedCluster {
     // Longer than the default, because several test suites may share two cores.
-    let settings = Settings { ready_within: Duration::from_secs(60), ..Settings::new(members) };
-    Cluster::start(settings, Env::system()).await.unwrap()
+    let settings = ClusterOptions { ready_within: Duration::from_secs(60), ..ClusterOptions::new(members) };
+    EmbeddedCluster::start(settings, Env::system()).await.unwrap()
 }
 
 /// Connects to the first member, and creates a bucket with a replica on each member.
-async fn bucket(cluster: &Cluster) -> Jetstream {
+async fn bucket(cluster: &EmbeddedCluster) -> Jetstream {
     let (urls, base) = (&cluster.access().urls()[..1], cluster.access().connect_options().await.unwrap());
-    let js = Jetstream::connect(Env::seeded(1), urls, base, Options::named("test")).await.unwrap();
-    let config = StreamConfig::bucket("t", Duration::ZERO, Storage::File, cluster.members().len());
+    let js = Jetstream::connect(Env::seeded(1), urls, base, ConnectionOptions::named("test")).await.unwrap();
+    let config = StreamConfig::bucket("t", Duration::ZERO, StorageType::File, cluster.members().len());
     // A server that listens may still be starting JetStream. Writes reach a stream only after its member knows it.
     until(&js, async || js.create_stream(&config, js.deadline()).await.is_ok()).await;
-    until(&js, async || js.put("$KV.t.first", Write::default(), Bytes::new(), js.deadline()).await.is_ok()).await;
+    until(&js, async || js.put("$KV.t.first", PublishOptions::default(), Bytes::new(), js.deadline()).await.is_ok())
+        .await;
     until(&js, async || js.purge(STREAM, "$KV.t.>", None, js.deadline()).await.is_ok()).await;
     js
 }
@@ -39,17 +42,18 @@ async fn until(js: &Jetstream, condition: impl AsyncFn() -> bool) {
     Wait::new(js.env(), Duration::from_secs(60)).every_ms(10).until("the condition", condition).await;
 }
 
-async fn put(js: &Jetstream, key: &str, write: Write, value: &str) -> u64 {
+async fn put(js: &Jetstream, key: &str, write: PublishOptions, value: &str) -> u64 {
     let value = Bytes::copy_from_slice(value.as_bytes());
     match js.put(&format!("$KV.t.{key}"), write, value, js.deadline()).await.unwrap() {
-        Put::Stored { revision, .. } => revision,
-        Put::Refused(refusal) => panic!("refused: {refusal:?}"),
+        PublishVerdict::Stored { revision, .. } => revision,
+        PublishVerdict::Refused(refusal) => panic!("refused: {refusal:?}"),
     }
 }
 
 /// Writes `<prefix>.0000` and so on.
 async fn fill(js: &Jetstream, prefix: &str, keys: usize) {
-    let writes = (0..keys).map(|n| async move { put(js, &format!("{prefix}.{n:04}"), Write::at(0), "v").await });
+    let writes =
+        (0..keys).map(|n| async move { put(js, &format!("{prefix}.{n:04}"), PublishOptions::at(0), "v").await });
     stream::iter(writes).buffer_unordered(64).for_each(|_| async {}).await;
 }
 
@@ -58,14 +62,14 @@ async fn many(js: &Jetstream, keys: &[&str]) -> Result<BatchGet, Unknown> {
     js.last_many(STREAM, &subjects, js.deadline()).await
 }
 
-async fn snapshot(js: &Jetstream, keys: &[&str]) -> Snapshot {
+async fn snapshot(js: &Jetstream, keys: &[&str]) -> BatchSnapshot {
     match many(js, keys).await.unwrap() {
         BatchGet::Snapshot(snapshot) => snapshot,
         BatchGet::TooMuch => panic!("{keys:?}: too much"),
     }
 }
 
-fn names(records: &[Record]) -> Vec<&str> {
+fn names(records: &[StreamRecord]) -> Vec<&str> {
     let mut names: Vec<&str> = records.iter().map(|record| record.subject.strip_prefix("$KV.t.").unwrap()).collect();
     names.sort_unstable();
     names
@@ -76,10 +80,10 @@ async fn a_class_and_one_key_beside_it_come_in_one_round_trip() {
     let cluster = cluster(1).await;
     let js = bucket(&cluster).await;
     fill(&js, "a", 100).await;
-    let barrier = put(&js, "b.x", Write::at(0), "barrier").await;
-    put(&js, "c.other", Write::at(0), "v").await;
+    let barrier = put(&js, "b.x", PublishOptions::at(0), "barrier").await;
+    put(&js, "c.other", PublishOptions::at(0), "v").await;
     let before = js.stats();
-    let (found, cost) = Meter::measure(snapshot(&js, &["a.*", "b.x"])).await;
+    let (found, cost) = CostMeter::measure(snapshot(&js, &["a.*", "b.x"])).await;
     assert_eq!(found.records.len(), 101);
     assert_eq!(found.last_seq, Some(barrier + 1), "as far as the stream, not as far as what matches");
     assert!(found.records.windows(2).all(|pair| pair[0].revision < pair[1].revision));
@@ -92,7 +96,7 @@ async fn a_class_and_one_key_beside_it_come_in_one_round_trip() {
     assert_eq!(last.time, leaders.time);
     // On a busy machine, a second attempt may be sent. It is counted as a resend.
     let spent = js.stats().since(&before);
-    assert_eq!((cost.requests, cost.rounds, spent.of(Kind::Direct)), (1, 1, 1));
+    assert_eq!((cost.requests, cost.rounds, spent.of(RequestKind::Direct)), (1, 1, 1));
     assert_eq!(cost.resends, spent.resends);
     assert!(cost.bytes_out > 40 && cost.bytes_in > 101 * 100, "{cost:?}");
     assert_eq!(js.stats().in_flight, 0);
@@ -112,13 +116,13 @@ async fn a_key_without_a_record_is_left_out() {
     let cluster = cluster(1).await;
     let js = bucket(&cluster).await;
     let found = snapshot(&js, &["a.0000"]).await;
-    assert_eq!(found, Snapshot { records: vec![], last_seq: None }, "a stream without a record");
+    assert_eq!(found, BatchSnapshot { records: vec![], last_seq: None }, "a stream without a record");
     fill(&js, "a", 3).await;
     let found = snapshot(&js, &["a.0002", "a.9999", "a.0000", "b.none"]).await;
     assert_eq!(names(&found.records), ["a.0000", "a.0002"]);
-    assert_eq!(snapshot(&js, &["b.none", "b.*"]).await, Snapshot { records: vec![], last_seq: None });
+    assert_eq!(snapshot(&js, &["b.none", "b.*"]).await, BatchSnapshot { records: vec![], last_seq: None });
     let sent = js.stats().total();
-    assert_eq!(snapshot(&js, &[]).await, Snapshot::default());
+    assert_eq!(snapshot(&js, &[]).await, BatchSnapshot::default());
     assert_eq!(js.stats().total(), sent);
 }
 
@@ -126,23 +130,24 @@ async fn a_key_without_a_record_is_left_out() {
 async fn markers_are_told_from_records_here_and_in_a_pass_without_values() {
     let cluster = cluster(1).await;
     let js = bucket(&cluster).await;
-    let tombstone = |tombstone, revision| Write { tombstone: Some(tombstone), ..Write::at(revision) };
-    for (key, gone) in [("a.0", None), ("a.1", Some(Tombstone::Delete)), ("a.2", Some(Tombstone::Purge))] {
-        let revision = put(&js, key, Write::at(0), "value").await;
+    let tombstone = |tombstone, revision| PublishOptions { tombstone: Some(tombstone), ..PublishOptions::at(revision) };
+    for (key, gone) in [("a.0", None), ("a.1", Some(MarkerKind::Delete)), ("a.2", Some(MarkerKind::Purge))] {
+        let revision = put(&js, key, PublishOptions::at(0), "value").await;
         if let Some(gone) = gone {
             put(&js, key, tombstone(gone, revision), "").await;
         }
     }
-    put(&js, "a.3", Write::at(0), "").await;
-    let want = [("a.0", None), ("a.1", Some(Marker::Delete)), ("a.2", Some(Marker::Purge)), ("a.3", None)]
-        .map(|(key, marker)| (format!("$KV.t.{key}"), marker));
+    put(&js, "a.3", PublishOptions::at(0), "").await;
+    let want =
+        [("a.0", None), ("a.1", Some(RemovalMarker::Delete)), ("a.2", Some(RemovalMarker::Purge)), ("a.3", None)]
+            .map(|(key, marker)| (format!("$KV.t.{key}"), marker));
     let found = snapshot(&js, &["a.*"]).await;
     let told: Vec<_> = found.records.iter().map(|r| (r.subject.to_string(), r.marker)).collect();
     assert_eq!(told, want);
-    let mut pass = js.pass(STREAM, "$KV.t.a.*", Values::Without, js.deadline()).await.unwrap();
+    let mut pass = js.pass(STREAM, "$KV.t.a.*", ScanValues::Without, js.deadline()).await.unwrap();
     for record in found.records {
         let delivered = pass.next(js.deadline()).await.unwrap().record;
-        assert_eq!(delivered, Record { value: Bytes::new(), ..record });
+        assert_eq!(delivered, StreamRecord { value: Bytes::new(), ..record });
     }
     pass.end(js.deadline()).await.unwrap();
 }
@@ -160,7 +165,7 @@ async fn more_than_one_answer_carries_is_too_much() {
     let sent = js.stats().total();
     assert_eq!(many(&js, &vec![&*long; 1024]).await, Ok(BatchGet::TooMuch));
     assert_eq!((js.stats().total(), js.stats().disconnects), (sent, 0));
-    assert_eq!(snapshot(&js, &vec![&*long; 900]).await, Snapshot::default());
+    assert_eq!(snapshot(&js, &vec![&*long; 900]).await, BatchSnapshot::default());
 }
 
 #[tokio::test]
@@ -175,7 +180,7 @@ async fn where_no_member_answers_nothing_is_said_about_the_records() {
 }
 
 /// Connects without the code under test. Retries, because a server closes a connection whose client authenticates slowly.
-async fn plain(cluster: &Cluster) -> async_nats::Client {
+async fn plain(cluster: &EmbeddedCluster) -> async_nats::Client {
     let env = Env::system();
     let deadline = env.now() + Duration::from_secs(60);
     loop {
@@ -257,7 +262,7 @@ async fn a_lost_connection_ends_every_attempt_at_once() {
 async fn a_frozen_member_stops_no_batch() {
     let cluster = cluster(3).await;
     let js = bucket(&cluster).await;
-    let first = put(&js, "a.first", Write::at(0), "v").await;
+    let first = put(&js, "a.first", PublishOptions::at(0), "v").await;
     fill(&js, "a", 100).await;
     let [_own, others @ ..] = cluster.members() else { panic!("three members") };
     // A member answers direct gets only after it has nearly caught up. Wait for the client's own member, so that one can
@@ -290,7 +295,7 @@ async fn a_frozen_member_stops_no_batch() {
         }
         member.resume().unwrap();
         let spent = js.stats().since(&before);
-        assert_eq!((spent.of(Kind::Direct), spent.in_flight), (30, 0));
+        assert_eq!((spent.of(RequestKind::Direct), spent.in_flight), (30, 0));
         spent.resends > 0
     })
     .await;

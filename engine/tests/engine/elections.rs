@@ -4,41 +4,41 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::Key;
-use engine::coordination::Options;
+use engine::coordination::CoordinationOptions;
 use engine::env::{Env, Instant};
 use engine::slots::buckets::Buckets;
-use engine::slots::fires::Fire;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::store::{Bucket, BucketSpec, Condition, Expect, Put, Sent, Store, Write};
-use engine::{Acquire, Coordination, Lease, election};
+use engine::slots::fires::FireClaim;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, SendReply, Store, WriteCondition, WriteContent};
+use engine::{Acquire, Coordination, Lease, failover};
 use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 pub(crate) const TTL: Duration = Duration::from_secs(30);
-pub(crate) type Node = Coordination<Buckets<Faulty<Memory>>>;
+pub(crate) type Node = Coordination<Buckets<FaultyStore<MemoryStore>>>;
 
 /// Two nodes on a store with three replicas.
 pub(crate) struct Pair {
     pub(crate) env: Env,
-    pub(crate) memory: Memory,
+    pub(crate) memory: MemoryStore,
     /// The connection of each node.
-    pub(crate) links: [Faulty<Memory>; 2],
+    pub(crate) links: [FaultyStore<MemoryStore>; 2],
     pub(crate) nodes: [Node; 2],
 }
 
 pub(crate) async fn pair() -> Pair {
     let env = Env::seeded(1);
-    let memory = Memory::new(env.clone());
-    let links = [(); 2].map(|()| Faulty::new(memory.clone(), env.clone(), |_| Fault::None));
-    let options = Options { node: None, prefix: "t".to_owned(), replicas: 3, lease_ttl: TTL };
+    let memory = MemoryStore::new(env.clone());
+    let links = [(); 2].map(|()| FaultyStore::new(memory.clone(), env.clone(), |_| Fault::None));
+    let options = CoordinationOptions { node: None, prefix: "t".to_owned(), replicas: 3, lease_ttl: TTL };
     let open = async |link| Box::pin(Coordination::open(env.clone(), link, options.clone())).await.unwrap();
     let nodes = [open(&links[0]).await, open(&links[1]).await];
     Pair { env, memory, links, nodes }
 }
 
-pub(crate) async fn hold(node: &Node, name: &str) -> Lease<Buckets<Faulty<Memory>>> {
+pub(crate) async fn hold(node: &Node, name: &str) -> Lease<Buckets<FaultyStore<MemoryStore>>> {
     let Acquire::Held(lease) = node.acquire(name, TTL).await.unwrap() else { panic!("{name} is held") };
     lease
 }
@@ -54,8 +54,8 @@ async fn call_that_waits_for_a_leader_is_stored_once_and_knows_it() {
         assert!(node.fires().claim_fire("other", env.wall()).await.is_err(), "a plain call does not wait");
         let calls =
             async { tokio::join!(node.fires().claim_fire("f", env.wall()), node.ledger().worked("ada", &["a"])) };
-        match Box::pin(election::wait(&env, calls)).await {
-            (Ok(Fire::Claimed), Ok(_)) if seconds == 15 => {}
+        match Box::pin(failover::wait(&env, calls)).await {
+            (Ok(FireClaim::Claimed), Ok(_)) if seconds == 15 => {}
             (Err(_), Err(_)) if seconds == 25 => {}
             other => panic!("{fault:?} for {seconds} s: {other:?}"),
         }
@@ -70,10 +70,10 @@ impl Hooks for DropsWrites {
         &self,
         below: &impl Bucket,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> Result<Sent, Error> {
+    ) -> Result<SendReply, Error> {
         if *self.0.lock() == 0 {
             return below.send(key, write, condition, by).await;
         }
@@ -87,13 +87,14 @@ impl Hooks for DropsWrites {
 async fn write_that_a_leader_drops_as_it_steps_down_is_sent_again_after_two_seconds_and_then_every_five() {
     for (dropped, seconds) in [(0, 0), (1, 2), (2, 7), (3, 12)] {
         let env = Env::seeded(1);
-        let store = Hooked::new(Memory::new(env.clone()), DropsWrites(Mutex::new(dropped)));
+        let store = Hooked::new(MemoryStore::new(env.clone()), DropsWrites(Mutex::new(dropped)));
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 3 };
         let bucket = store.open(&spec).await.unwrap();
         let key = Key::parse("k").unwrap();
         let began = env.now();
-        let put = election::wait(&env, bucket.put(&key, Write::Value("1".into()), Expect::At(0))).await;
-        assert_eq!(put.unwrap(), Put::Stored(1), "{dropped} dropped");
+        let put =
+            failover::wait(&env, bucket.put(&key, WriteContent::Value("1".into()), ExpectedRevision::At(0))).await;
+        assert_eq!(put.unwrap(), PutAnswer::Stored(1), "{dropped} dropped");
         assert_eq!(env.now().since(began).as_secs(), seconds, "{dropped} dropped");
     }
 }
@@ -104,16 +105,18 @@ async fn read_by_quorum_through_a_deposed_leader_finds_the_record_or_is_unknown(
     for id in ["a", "b", "c"] {
         other.ledger().record("ada", id, "done", env.wall()).await.unwrap();
     }
-    let (ledger, outcome) = (node.ledger(), |id| node.ledger().outcome("ada", id));
-    links[0].choose(|call| if call.verb == Verb::Read { Fault::Before } else { Fault::None });
+    let ledger = node.ledger();
+    let bucket = node.buckets().of(&coordproto::slot::LEDGER).opened().unwrap();
+    let outcome = async |id| bucket.get(&coordproto::record::ledger::key("ada", id).unwrap()).await;
+    links[0].choose(|call| if call.verb == BucketVerb::Read { Fault::Before } else { Fault::None });
     assert_eq!(outcome("a").await, Ok(None));
-    assert!(election::confirm_absence(|| outcome("a")).await.unwrap().is_some());
-    assert_eq!(election::confirm_absence(|| outcome("x")).await, Ok(None));
+    assert!(failover::confirm_absence(|| outcome("a")).await.unwrap().is_some());
+    assert_eq!(failover::confirm_absence(|| outcome("x")).await, Ok(None));
     assert_eq!(Vec::from_iter(ledger.worked_by_quorum("ada", &["x", "b"]).await.unwrap().records().keys()), ["b"]);
     assert!(ledger.worked("ada", &["b"]).await.unwrap().contains("b"), "the deposed leader is now known to be stale");
 
-    links[0].choose(|call| if call.verb == Verb::Read { Fault::Before } else { Fault::DropRequest });
-    assert!(election::confirm_absence(|| outcome("c")).await.is_err());
+    links[0].choose(|call| if call.verb == BucketVerb::Read { Fault::Before } else { Fault::DropRequest });
+    assert!(failover::confirm_absence(|| outcome("c")).await.is_err());
     assert!(ledger.worked_by_quorum("ada", &["c"]).await.is_err());
 }
 

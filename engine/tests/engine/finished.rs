@@ -1,23 +1,18 @@
 //! Buckets full of finished records, on a store in memory. What is live costs what it costs without them.
 
-use std::cell::Cell;
-use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::answer::Cause;
-use coordproto::key::{Class, Key};
+use coordproto::key::{Key, KeyClass};
 use coordproto::record::channel::Channel;
-use coordproto::record::history::History;
-use coordproto::record::keyed::Keyed;
-use engine::coordination::Options;
+use coordproto::record::keyed::KeyedRecord;
+use engine::coordination::CoordinationOptions;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::store::sealing::Sealer;
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 use engine::store::sweep::sweep;
-use engine::store::{Bucket, Expect, Write};
+use engine::store::{Bucket, ExpectedRevision, WriteContent};
 use engine::{Acquire, Coordination, Lease};
 
 use crate::elections::{SECOND, TTL};
@@ -26,21 +21,21 @@ const FINISHED: usize = 17_000;
 const CLOSED: usize = 2500;
 const HOUR: Duration = Duration::from_secs(3600);
 
-type Store = Buckets<Counting<Memory>>;
+type Store = Buckets<CountingStore<MemoryStore>>;
 
-fn options() -> Options {
-    Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: TTL }
+fn options() -> CoordinationOptions {
+    CoordinationOptions { node: None, prefix: "t".into(), replicas: 1, lease_ttl: TTL }
 }
 
-async fn open() -> (Env, Counting<Memory>, Coordination<Store>) {
+async fn open() -> (Env, CountingStore<MemoryStore>, Coordination<Store>) {
     let env = Env::seeded(1);
-    let counted = Counting::new(Memory::new(env.clone()));
+    let counted = CountingStore::new(MemoryStore::new(env.clone()));
     let fleet = Coordination::open(env.clone(), &counted, options()).await.unwrap();
     (env, counted, fleet)
 }
 
 fn bucket<S: engine::store::Store>(fleet: &Coordination<Buckets<S>>, name: &str) -> impl Bucket + use<S> {
-    fleet.buckets().iter().find(|(slot, _)| slot.name == name).unwrap().1.clone()
+    fleet.buckets().opened().into_iter().find(|(slot, _)| slot.name == name).unwrap().1.clone()
 }
 
 async fn hold(fleet: &Coordination<Store>, name: &str) -> Lease<Store> {
@@ -52,7 +47,7 @@ async fn hold(fleet: &Coordination<Store>, name: &str) -> Lease<Store> {
 async fn fill(bucket: &impl Bucket, prefix: &str, keys: usize, value: bytes::Bytes) {
     for number in 0..keys {
         let key = Key::parse(&format!("{prefix}{number}")).unwrap();
-        let _stored = bucket.put(&key, Write::Value(value.clone()), Expect::Any).await.unwrap();
+        let _stored = bucket.put(&key, WriteContent::Value(value.clone()), ExpectedRevision::Any).await.unwrap();
     }
     bucket.clock().await.unwrap();
 }
@@ -60,7 +55,7 @@ async fn fill(bucket: &impl Bucket, prefix: &str, keys: usize, value: bytes::Byt
 #[tokio::test(start_paused = true)]
 async fn released_and_expired_locks_are_read_once_by_listings_and_watches() {
     let (env, counted, fleet) = open().await;
-    let (duties, class) = (bucket(&fleet, "duties"), Class::parse("lock").unwrap());
+    let (duties, class) = (bucket(&fleet, "duties"), KeyClass::parse("lock").unwrap());
     let record = async || duties.get(&Key::parse("lock.a").unwrap()).await.unwrap().unwrap().value.unwrap();
     let (early, lease) = (hold(&fleet, "lock:early").await, hold(&fleet, "lock:a").await);
     fill(&duties, "lock.expired", FINISHED, record().await).await;
@@ -102,7 +97,8 @@ async fn closed_channels_are_read_once_by_the_maintenance() {
     env.sleep(HOUR * 5).await;
     fill(&raw, "c", FINISHED, closed.encode()).await;
     let maintain = async || {
-        let _marker = raw.put(&Key::parse("removed").unwrap(), Write::Removal, Expect::Any).await.unwrap();
+        let _marker =
+            raw.put(&Key::parse("removed").unwrap(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
         env.sleep(HOUR).await;
         assert_eq!(sweep(&raw, HOUR, raw.deadline()).await.unwrap().removed, 1);
         let idle = Vec::from_iter(channels.idle(HOUR).await.unwrap().into_iter().map(|idle| idle.row.record.id));
@@ -134,8 +130,8 @@ async fn maintenance_of_thousands_of_young_channels_lists_none() {
 async fn maintenance_of_thousands_of_channels_is_complete_when_pages_are_stale_or_lost() {
     for fault in [Fault::Stale, Fault::DropRequest] {
         let env = Env::seeded(1);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| {
-            if call.verb == Verb::Drain { fault } else { Fault::None }
+        let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call| {
+            if call.verb == BucketVerb::Drain { fault } else { Fault::None }
         });
         let fleet = Coordination::open(env.clone(), &store, options()).await.unwrap();
         let (channels, raw) = (fleet.channels(), bucket(&fleet, "channels"));
@@ -144,7 +140,8 @@ async fn maintenance_of_thousands_of_channels_is_complete_when_pages_are_stale_o
         let closed = channel.closed(env.wall()).unwrap().encode();
         fill(&raw, "c", CLOSED, closed.clone()).await;
         assert_eq!(channels.idle(Duration::ZERO).await.unwrap().len(), 1);
-        let _marker = raw.put(&Key::parse("removed").unwrap(), Write::Removal, Expect::Any).await.unwrap();
+        let _marker =
+            raw.put(&Key::parse("removed").unwrap(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
         assert_eq!(sweep(&raw, Duration::ZERO, env.now() + HOUR).await.unwrap().removed, 1);
         fill(&raw, "newest", 1, closed).await;
         assert_eq!(channels.purge(Duration::ZERO).await, Ok(CLOSED as u64 + 1));
@@ -154,9 +151,10 @@ async fn maintenance_of_thousands_of_channels_is_complete_when_pages_are_stale_o
 #[tokio::test(start_paused = true)]
 async fn purge_of_a_large_bucket_waits_for_a_stale_replica() {
     let env = Env::seeded(1);
-    let stale =
-        |call: &engine::store::faulty::Call<'_>| if call.verb == Verb::Drain { Fault::Stale } else { Fault::None };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), stale);
+    let stale = |call: &engine::store::faulty::BucketCall<'_>| {
+        if call.verb == BucketVerb::Drain { Fault::Stale } else { Fault::None }
+    };
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), stale);
     let fleet = Coordination::open(env.clone(), &store, options()).await.unwrap();
     let closed = Channel::open("c", "ada", "bob", env.wall()).closed(env.wall()).unwrap().encode();
     fill(&bucket(&fleet, "channels"), "c", FINISHED, closed).await;
@@ -174,49 +172,4 @@ async fn maintenance_of_few_channels_keeps_no_mirror() {
         assert_eq!((channels.idle(HOUR).await.unwrap().len(), channels.purge(HOUR).await.unwrap()), (0, 0));
         assert_ne!([">", "c7"].map(|class| counted.take_records_read(class)), [0, 0], "a mirror has answered");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn pages_of_conversations_share_one_index_and_show_later_conversations() {
-    let (_, counted, fleet) = open().await;
-    let add = async |key: String| {
-        fleet.histories().put(&History::new("ada", Some(&key.parse().unwrap()))).await.unwrap();
-    };
-    for number in 0..2000 {
-        add(format!("k{number}")).await;
-    }
-    counted.take();
-    let (mut keys, mut next) = (Vec::new(), Some(String::new()));
-    while let Some(after) = next {
-        let page = fleet.histories().conversations("ada", &after, 100).await.unwrap();
-        keys.extend(page.histories.into_iter().map(|history| history.conversation.unwrap().to_string()));
-        next = page.next;
-        add(format!("z{}", keys.len())).await;
-    }
-    assert_eq!((keys.len(), keys.is_sorted(), counted.take().index), (2020, true, 1));
-}
-
-struct Reversing;
-
-impl Sealer for Reversing {
-    fn seal(&self, _: &str, plain: &[u8]) -> Result<Option<bytes::Bytes>, Cause> {
-        Ok(Some(plain.iter().rev().copied().collect()))
-    }
-
-    fn open(&self, _: &str, envelope: &[u8]) -> Result<bytes::Bytes, Cause> {
-        Ok(envelope.iter().rev().copied().collect())
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn reseal_does_not_read_the_work_of_earlier_passes_again() {
-    let (env, counted, fleet) = open().await;
-    fill(&bucket(&fleet, "histories"), "conversation.k", FINISHED, "{}".into()).await;
-    let (all, seen) = (fleet.conversations(), Cell::new(0));
-    all.seal_with(&(Arc::new(Reversing) as Arc<dyn Sealer>));
-    let first = all.reseal_histories(|_| seen.replace(seen.get() + 1) < 10_000, env.now() + HOUR).await.unwrap();
-    counted.take_records_read("conversation");
-    let second = all.reseal_histories(|envelope| envelope.is_none(), env.now()).await.unwrap();
-    assert_eq!((first.changed, second.changed, second.more), (10_000, 1, true));
-    assert!((1..=1000).contains(&counted.take_records_read("conversation")));
 }

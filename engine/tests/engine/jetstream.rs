@@ -5,12 +5,12 @@ use std::time::Duration;
 use async_nats::ConnectOptions;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
-use coordproto::api::requests::{Storage, StreamConfig};
-use coordproto::api::verdict::Created;
-use coordproto::api::{Leadership, Marker, Put, Refusal, Stored};
-use engine::broker::{Cluster, Member, Settings};
+use coordproto::jetstream::requests::{StorageType, StreamConfig};
+use coordproto::jetstream::verdict::StreamCreation;
+use coordproto::jetstream::{Leadership, PublishVerdict, RemovalMarker, StoredMessage, WriteRefusal};
+use engine::broker::{ClusterMember, ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
-use engine::jetstream::{Jetstream, Kind, Meter, Options, Tombstone, Values, Write};
+use engine::jetstream::{ConnectionOptions, CostMeter, Jetstream, MarkerKind, PublishOptions, RequestKind, ScanValues};
 use engine::tasks;
 use futures_util::{FutureExt, StreamExt};
 use kit::Wait;
@@ -22,16 +22,16 @@ const LEADERLESS: &str =
     r#"{"error":{"code":503,"err_code":10008,"description":"unavailable"},"stream":"KV_x","seq":0}"#;
 
 /// A broker for one test.
-struct Server(Cluster);
+struct Server(EmbeddedCluster);
 
 async fn server() -> Server {
     // Longer than the default, because several test suites may share two cores.
-    let settings = Settings { ready_within: Duration::from_secs(60), ..Settings::new(1) };
-    Server(Cluster::start(settings, Env::system()).await.unwrap())
+    let settings = ClusterOptions { ready_within: Duration::from_secs(60), ..ClusterOptions::new(1) };
+    Server(EmbeddedCluster::start(settings, Env::system()).await.unwrap())
 }
 
 impl Server {
-    fn member(&self) -> &Member {
+    fn member(&self) -> &ClusterMember {
         &self.0.members()[0]
     }
 
@@ -57,10 +57,10 @@ impl Server {
 }
 
 async fn connect(server: &Server) -> Jetstream {
-    connect_with(server, Options::named("test")).await
+    connect_with(server, ConnectionOptions::named("test")).await
 }
 
-async fn connect_with(server: &Server, options: Options) -> Jetstream {
+async fn connect_with(server: &Server, options: ConnectionOptions) -> Jetstream {
     let (urls, base) = (server.0.access().urls(), server.options().await);
     Jetstream::connect(Env::seeded(1), urls, base, options).await.unwrap()
 }
@@ -68,10 +68,12 @@ async fn connect_with(server: &Server, options: Options) -> Jetstream {
 /// Connects, and creates a bucket.
 async fn bucket(server: &Server) -> Jetstream {
     let jetstream = connect(server).await;
-    let config = StreamConfig::bucket("t", Duration::ZERO, Storage::File, 1);
+    let config = StreamConfig::bucket("t", Duration::ZERO, StorageType::File, 1);
     // A server that listens may still be starting JetStream.
-    until(&jetstream, async || jetstream.create_stream(&config, jetstream.deadline()).await == Ok(Created::Stands))
-        .await;
+    until(&jetstream, async || {
+        jetstream.create_stream(&config, jetstream.deadline()).await == Ok(StreamCreation::Stands)
+    })
+    .await;
     jetstream
 }
 
@@ -79,19 +81,19 @@ async fn until(jetstream: &Jetstream, condition: impl AsyncFn() -> bool) {
     Wait::new(jetstream.env(), Duration::from_secs(30)).every_ms(10).until("the condition", condition).await;
 }
 
-async fn put(jetstream: &Jetstream, key: &str, write: Write, value: &'static str) -> Put {
+async fn put(jetstream: &Jetstream, key: &str, write: PublishOptions, value: &'static str) -> PublishVerdict {
     let subject = format!("$KV.t.{key}");
     jetstream.put(&subject, write, Bytes::from_static(value.as_bytes()), jetstream.deadline()).await.unwrap()
 }
 
-async fn last(jetstream: &Jetstream, key: &str) -> Result<Option<Stored>, Unknown> {
+async fn last(jetstream: &Jetstream, key: &str) -> Result<Option<StoredMessage>, Unknown> {
     jetstream.last(STREAM, &format!("$KV.t.{key}"), 0, jetstream.deadline()).await
 }
 
-fn stored(put: Put) -> u64 {
+fn stored(put: PublishVerdict) -> u64 {
     match put {
-        Put::Stored { revision, .. } => revision,
-        Put::Refused(refusal) => panic!("refused: {refusal:?}"),
+        PublishVerdict::Stored { revision, .. } => revision,
+        PublishVerdict::Refused(refusal) => panic!("refused: {refusal:?}"),
     }
 }
 
@@ -100,26 +102,32 @@ async fn a_record_lives_through_its_revisions() {
     let server = server().await;
     let js = bucket(&server).await;
     assert_eq!(last(&js, "a").await, Ok(None));
-    let first = stored(put(&js, "a", Write::at(0), "one").await);
-    assert_eq!(put(&js, "a", Write::at(0), "again").await, Put::Refused(Refusal::Newer(first)));
-    let second = stored(put(&js, "a", Write::at(first), "two").await);
-    assert_eq!(put(&js, "a", Write::at(first), "late").await, Put::Refused(Refusal::Newer(second)));
+    let first = stored(put(&js, "a", PublishOptions::at(0), "one").await);
+    assert_eq!(
+        put(&js, "a", PublishOptions::at(0), "again").await,
+        PublishVerdict::Refused(WriteRefusal::Newer(first))
+    );
+    let second = stored(put(&js, "a", PublishOptions::at(first), "two").await);
+    assert_eq!(
+        put(&js, "a", PublishOptions::at(first), "late").await,
+        PublishVerdict::Refused(WriteRefusal::Newer(second))
+    );
     let found = last(&js, "a").await.unwrap().unwrap();
     assert_eq!((found.revision, &found.value[..], found.marker), (second, &b"two"[..], None));
 
-    let gone = Write { tombstone: Some(Tombstone::Delete), ..Write::at(second) };
+    let gone = PublishOptions { tombstone: Some(MarkerKind::Delete), ..PublishOptions::at(second) };
     let third = stored(put(&js, "a", gone, "").await);
-    assert_eq!(last(&js, "a").await.unwrap().unwrap().marker, Some(Marker::Delete));
-    let purge = Write { tombstone: Some(Tombstone::Purge), ..Write::at(third) };
+    assert_eq!(last(&js, "a").await.unwrap().unwrap().marker, Some(RemovalMarker::Delete));
+    let purge = PublishOptions { tombstone: Some(MarkerKind::Purge), ..PublishOptions::at(third) };
     let fourth = stored(put(&js, "a", purge, "").await);
-    assert_eq!(last(&js, "a").await.unwrap().unwrap().marker, Some(Marker::Purge));
+    assert_eq!(last(&js, "a").await.unwrap().unwrap().marker, Some(RemovalMarker::Purge));
 
     let purge_through = |through| js.purge(STREAM, "$KV.t.a", Some(through), js.deadline());
     assert_eq!(purge_through(fourth - 1).await, Ok(0));
     assert_eq!(purge_through(fourth).await, Ok(1));
     assert_eq!(last(&js, "a").await, Ok(None));
-    assert_eq!(put(&js, "a", Write::at(fourth), "x").await, Put::Refused(Refusal::Doubtful));
-    stored(put(&js, "a", Write::default(), "unconditional").await);
+    assert_eq!(put(&js, "a", PublishOptions::at(fourth), "x").await, PublishVerdict::Refused(WriteRefusal::Doubtful));
+    stored(put(&js, "a", PublishOptions::default(), "unconditional").await);
 }
 
 #[tokio::test]
@@ -127,7 +135,7 @@ async fn the_index_names_every_subject_and_only_those_asked_for() {
     let server = server().await;
     let js = bucket(&server).await;
     for key in ["a.x", "a.y", "b.x"] {
-        stored(put(&js, key, Write::at(0), "v").await);
+        stored(put(&js, key, PublishOptions::at(0), "v").await);
     }
     let index = js.info(STREAM, Some("$KV.t.a.>"), js.deadline()).await.unwrap().unwrap();
     assert_eq!(index.subjects.iter().collect::<Vec<_>>(), ["$KV.t.a.x", "$KV.t.a.y"]);
@@ -147,15 +155,15 @@ async fn a_configuration_is_read_changed_and_sent_back() {
     changed.max_age = Duration::from_secs(600);
     js.update_stream(&changed, js.deadline()).await.unwrap();
     assert_eq!(config().await.max_age, Duration::from_secs(600));
-    let differing = StreamConfig::bucket("t", Duration::from_secs(1), Storage::File, 1);
-    assert_eq!(js.create_stream(&differing, js.deadline()).await, Ok(Created::Differs));
+    let differing = StreamConfig::bucket("t", Duration::from_secs(1), StorageType::File, 1);
+    assert_eq!(js.create_stream(&differing, js.deadline()).await, Ok(StreamCreation::Differs));
 }
 
 #[tokio::test]
 async fn a_stream_made_again_is_not_taken_for_a_stale_answer() {
     let server = server().await;
     let js = bucket(&server).await;
-    stored(put(&js, "a", Write::at(0), "v").await);
+    stored(put(&js, "a", PublishOptions::at(0), "v").await);
     assert_eq!(js.info(STREAM, None, js.deadline()).await.unwrap().unwrap().last_seq, 1);
     let other = connect(&server).await;
     assert_eq!(other.delete_stream(STREAM, other.deadline()).await, Ok(true));
@@ -168,7 +176,7 @@ async fn a_stream_made_again_is_not_taken_for_a_stale_answer() {
 async fn a_write_that_no_stream_takes_did_not_happen() {
     let server = server().await;
     let js = bucket(&server).await;
-    let lost = js.put("$KV.none.a", Write::at(0), Bytes::new(), js.deadline()).await;
+    let lost = js.put("$KV.none.a", PublishOptions::at(0), Bytes::new(), js.deadline()).await;
     assert_eq!(lost, Err(Unknown::settled("put", "$KV.none.a", Cause::NoResponders).into()));
 }
 
@@ -176,8 +184,9 @@ async fn a_write_that_no_stream_takes_did_not_happen() {
 async fn a_value_over_the_limit_is_refused_and_harms_nobody() {
     let server = server().await;
     let js = bucket(&server).await;
-    let write =
-        async |len: usize| js.put("$KV.t.big", Write::default(), Bytes::from(vec![b'x'; len]), js.deadline()).await;
+    let write = async |len: usize| {
+        js.put("$KV.t.big", PublishOptions::default(), Bytes::from(vec![b'x'; len]), js.deadline()).await
+    };
     let limit = js.max_payload();
     assert!(write(limit).await.is_ok());
     for len in [limit + 1, 8 * limit] {
@@ -189,8 +198,8 @@ async fn a_value_over_the_limit_is_refused_and_harms_nobody() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(js.put("$KV.t.big", Write::at(1), Bytes::from(vec![b'x'; limit]), js.deadline()).await.is_err());
-    stored(put(&js, "a", Write::at(0), "v").await);
+    assert!(js.put("$KV.t.big", PublishOptions::at(1), Bytes::from(vec![b'x'; limit]), js.deadline()).await.is_err());
+    stored(put(&js, "a", PublishOptions::at(0), "v").await);
     assert_eq!(js.stats().disconnects, 0);
 }
 
@@ -199,11 +208,13 @@ async fn a_pass_delivers_every_record_and_then_every_change() {
     let server = server().await;
     let js = bucket(&server).await;
     for n in 0..300 {
-        stored(put(&js, &format!("a.{n:03}"), Write::at(0), "v").await);
+        stored(put(&js, &format!("a.{n:03}"), PublishOptions::at(0), "v").await);
     }
-    stored(put(&js, "a.000", Write { tombstone: Some(Tombstone::Delete), ..Write::at(1) }, "").await);
-    stored(put(&js, "b.other", Write::at(0), "v").await);
-    let mut pass = js.pass(STREAM, "$KV.t.a.>", Values::With, js.deadline()).await.unwrap();
+    stored(
+        put(&js, "a.000", PublishOptions { tombstone: Some(MarkerKind::Delete), ..PublishOptions::at(1) }, "").await,
+    );
+    stored(put(&js, "b.other", PublishOptions::at(0), "v").await);
+    let mut pass = js.pass(STREAM, "$KV.t.a.>", ScanValues::With, js.deadline()).await.unwrap();
     assert_eq!(pass.to_deliver(), 300);
     let mut seen = Vec::new();
     loop {
@@ -215,15 +226,15 @@ async fn a_pass_delivers_every_record_and_then_every_change() {
     }
     seen.sort_by(|a, b| a.0.cmp(&b.0));
     assert_eq!(seen.len(), 300);
-    assert_eq!(seen[0], ("$KV.t.a.000".to_owned(), Some(Marker::Delete)));
+    assert_eq!(seen[0], ("$KV.t.a.000".to_owned(), Some(RemovalMarker::Delete)));
     assert_eq!(seen[299], ("$KV.t.a.299".to_owned(), None));
-    let change = stored(put(&js, "a.007", Write::default(), "new").await);
+    let change = stored(put(&js, "a.007", PublishOptions::default(), "new").await);
     let delivery = pass.next(js.deadline()).await.unwrap();
     assert_eq!((delivery.record.revision, &delivery.record.value[..]), (change, &b"new"[..]));
     // A scan continues after a deadline.
     let soon = pass.next(js.env().now()).await.unwrap_err();
     assert_eq!(soon.cause, Cause::Timeout);
-    let change = stored(put(&js, "a.008", Write::default(), "new").await);
+    let change = stored(put(&js, "a.008", PublishOptions::default(), "new").await);
     assert_eq!(pass.next(js.deadline()).await.unwrap().record.revision, change);
     pass.end(js.deadline()).await.unwrap();
     assert_eq!(consumers(&js).await, 0);
@@ -237,7 +248,7 @@ async fn consumers(js: &Jetstream) -> u64 {
 async fn a_pass_that_is_dropped_leaves_no_consumer_behind() {
     let server = server().await;
     let js = bucket(&server).await;
-    drop(js.pass(STREAM, "$KV.t.>", Values::With, js.deadline()).await.unwrap());
+    drop(js.pass(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap());
     until(&js, async || consumers(&js).await == 0).await;
 }
 
@@ -246,14 +257,14 @@ async fn a_pass_that_took_several_consumers_leaves_one() {
     let server = server().await;
     let js = bucket(&server).await;
     for key in ["a", "b", "c"] {
-        stored(put(&js, key, Write::at(0), "v").await);
+        stored(put(&js, key, PublishOptions::at(0), "v").await);
     }
     server.freeze().await;
     let opening = {
         let js = js.clone();
-        tasks::spawn(async move { js.pass(STREAM, "$KV.t.>", Values::With, js.deadline()).await.unwrap() })
+        tasks::spawn(async move { js.pass(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap() })
     };
-    until(&js, async || js.stats().of(Kind::ConsumerCreate) >= 2 && js.stats().resends >= 2).await;
+    until(&js, async || js.stats().of(RequestKind::ConsumerCreate) >= 2 && js.stats().resends >= 2).await;
     server.thaw();
     let mut pass = opening.join().await;
     assert_eq!(pass.to_deliver(), 3);
@@ -269,7 +280,7 @@ async fn a_pass_that_took_several_consumers_leaves_one() {
 async fn a_lost_connection_ends_what_is_under_way_and_comes_back() {
     let server = server().await;
     let js = bucket(&server).await;
-    let mut pass = js.pass(STREAM, "$KV.t.>", Values::With, js.deadline()).await.unwrap();
+    let mut pass = js.pass(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap();
     let mut link = js.link();
     // A frozen server answers nothing, so all requests are pending when it dies.
     server.freeze().await;
@@ -280,7 +291,7 @@ async fn a_lost_connection_ends_what_is_under_way_and_comes_back() {
             tasks::spawn(async move {
                 let subject = format!("$KV.t.{n}");
                 let read = js.last(STREAM, &subject, 0, far);
-                let write = js.put(&subject, Write::at(0), Bytes::new(), far);
+                let write = js.put(&subject, PublishOptions::at(0), Bytes::new(), far);
                 let (read, write) = tokio::join!(read, write);
                 (read.unwrap_err(), write.unwrap_err())
             })
@@ -308,7 +319,7 @@ async fn a_lost_connection_ends_what_is_under_way_and_comes_back() {
     server.start().await;
     link.wait_for(|link| link.up).await.unwrap();
     until(&js, async || last(&js, "fresh").await == Ok(None)).await;
-    stored(put(&js, "fresh", Write::at(0), "v").await);
+    stored(put(&js, "fresh", PublishOptions::at(0), "v").await);
 }
 
 #[tokio::test]
@@ -324,7 +335,7 @@ async fn connection_that_is_dropped_during_an_outage_stops_dialling() {
         tokio::io::copy_bidirectional(&mut client, &mut broker).await
     };
     let options = server.options().await;
-    let connect = Box::pin(Jetstream::connect(env.clone(), &urls, options, Options::named("test")));
+    let connect = Box::pin(Jetstream::connect(env.clone(), &urls, options, ConnectionOptions::named("test")));
     // The end of the forwarding closes the connection.
     let jetstream = tokio::select! {
         connected = connect => connected.unwrap(),
@@ -345,16 +356,16 @@ async fn connection_that_is_dropped_during_an_outage_stops_dialling() {
 async fn a_read_asks_again_until_its_deadline_and_a_write_does_not() {
     let server = server().await;
     let js = bucket(&server).await;
-    stored(put(&js, "a", Write::at(0), "v").await);
+    stored(put(&js, "a", PublishOptions::at(0), "v").await);
     server.freeze().await;
     let soon = js.env().now() + Duration::from_secs(2);
     let before = js.stats();
     let (read, write) =
-        tokio::join!(js.last(STREAM, "$KV.t.a", 0, soon), js.put("$KV.t.a", Write::at(1), Bytes::new(), soon));
+        tokio::join!(js.last(STREAM, "$KV.t.a", 0, soon), js.put("$KV.t.a", PublishOptions::at(1), Bytes::new(), soon));
     assert_eq!(read, Err(Unknown::settled("read", "$KV.t.a", Cause::Timeout)));
     assert_eq!(write, Err(Unknown::in_flight("put", "$KV.t.a", Cause::Timeout).into()));
     let spent = js.stats().since(&before);
-    assert_eq!((spent.of(Kind::Publish), spent.of(Kind::LeaderRead), spent.timeouts), (1, 1, 2));
+    assert_eq!((spent.of(RequestKind::Publish), spent.of(RequestKind::LeaderRead), spent.timeouts), (1, 1, 2));
     assert!(spent.resends >= 1, "{spent:?}");
     assert_eq!(spent.in_flight, 0);
     // All replies arrive late and are dropped. The connection still works.
@@ -384,7 +395,7 @@ async fn resends_when_broker_is_silent_stay_within_limit() {
 async fn read_after_waiting_in_a_full_queue_is_resent() {
     let server = server().await;
     let (urls, base) = (server.0.access().urls(), server.options().await.client_capacity(1));
-    let js = Jetstream::connect(Env::seeded(1), urls, base, Options::named("test")).await.unwrap();
+    let js = Jetstream::connect(Env::seeded(1), urls, base, ConnectionOptions::named("test")).await.unwrap();
     let _leaderless = member(&server, "$JS.API.STREAM.MSG.GET.KV_x", &[LEADERLESS]).await;
     let read = || Box::pin(js.last("KV_x", "$KV.x.a", 0, js.env().now() + Duration::from_secs(60)));
     // The first read fills the queue. The second reserves the next place and is never polled again, so the third waits.
@@ -416,14 +427,17 @@ async fn more_requests_than_may_be_under_way_take_their_turns() {
     let server = server().await;
     bucket(&server).await;
     // A long timeout, because a busy machine delays the permits. This test does not measure time.
-    let js =
-        connect_with(&server, Options { request_timeout: Duration::from_secs(60), ..Options::named("test") }).await;
+    let js = connect_with(
+        &server,
+        ConnectionOptions { request_timeout: Duration::from_secs(60), ..ConnectionOptions::named("test") },
+    )
+    .await;
     let work: Vec<_> = (0..3000)
         .map(|n| {
             let js = js.clone();
             tasks::spawn(async move {
                 let key = format!("k{n}");
-                let revision = stored(put(&js, &key, Write::at(0), "v").await);
+                let revision = stored(put(&js, &key, PublishOptions::at(0), "v").await);
                 let found = last(&js, &key).await.unwrap().unwrap();
                 assert_eq!(found.revision, revision);
             })
@@ -433,18 +447,18 @@ async fn more_requests_than_may_be_under_way_take_their_turns() {
         task.join().await;
     }
     let stats = js.stats();
-    assert_eq!((stats.of(Kind::Publish), stats.of(Kind::LeaderRead), stats.in_flight), (3000, 3000, 0));
+    assert_eq!((stats.of(RequestKind::Publish), stats.of(RequestKind::LeaderRead), stats.in_flight), (3000, 3000, 0));
 }
 
 #[tokio::test]
 async fn one_of_many_writers_at_one_revision_wins() {
     let server = server().await;
     let js = bucket(&server).await;
-    let mut revision = stored(put(&js, "a", Write::at(0), "v").await);
+    let mut revision = stored(put(&js, "a", PublishOptions::at(0), "v").await);
     for _ in 0..50 {
-        let writes = (0..20).map(|_| put(&js, "a", Write::at(revision), "v"));
+        let writes = (0..20).map(|_| put(&js, "a", PublishOptions::at(revision), "v"));
         let results = futures_util::future::join_all(writes).await;
-        let won: Vec<_> = results.iter().filter(|put| matches!(put, Put::Stored { .. })).collect();
+        let won: Vec<_> = results.iter().filter(|put| matches!(put, PublishVerdict::Stored { .. })).collect();
         assert_eq!(won.len(), 1);
         revision = stored(*won[0]);
     }
@@ -454,10 +468,10 @@ async fn one_of_many_writers_at_one_revision_wins() {
 async fn an_operation_is_told_what_it_cost() {
     let server = server().await;
     let js = bucket(&server).await;
-    let (revision, cost) = Meter::measure(async { stored(put(&js, "a", Write::at(0), "v").await) }).await;
+    let (revision, cost) = CostMeter::measure(async { stored(put(&js, "a", PublishOptions::at(0), "v").await) }).await;
     assert_eq!((cost.requests, cost.rounds, cost.resends), (1, 1, 0));
-    let (_, cost) = Meter::measure(async {
-        stored(put(&js, "a", Write::at(revision), "w").await);
+    let (_, cost) = CostMeter::measure(async {
+        stored(put(&js, "a", PublishOptions::at(revision), "w").await);
         tokio::join!(last(&js, "a"), js.info(STREAM, None, js.deadline()))
     })
     .await;
@@ -505,8 +519,8 @@ async fn a_stale_members_error_does_not_hide_the_leaders_acknowledgement() {
     for (n, replies) in cases.into_iter().enumerate() {
         let subject = format!("$KV.x.{n}");
         let _member = member(&server, &subject, replies).await;
-        until(&js, async || match js.put(&subject, Write::at(8), Bytes::new(), js.deadline()).await {
-            Ok(Put::Stored { revision: 9, duplicate: false }) => true,
+        until(&js, async || match js.put(&subject, PublishOptions::at(8), Bytes::new(), js.deadline()).await {
+            Ok(PublishVerdict::Stored { revision: 9, duplicate: false }) => true,
             // On a busy machine, the acknowledgement may arrive after the wait that follows an error. Then the error is the
             // result.
             Err(Error::Unknown(Unknown { cause, landing: Landing::InFlight, .. })) if replies[0] != ACK => {
@@ -533,11 +547,11 @@ async fn an_error_that_nothing_better_follows_is_the_answer_long_before_the_dead
         member(&server, "$KV.x.c", &[BEHIND]).await,
     ];
     let far = js.env().now() + Duration::from_secs(3600);
-    let refused = js.put("$KV.x.a", Write::at(8), Bytes::new(), far).await;
+    let refused = js.put("$KV.x.a", PublishOptions::at(8), Bytes::new(), far).await;
     assert_eq!(refused, Err(Unknown::in_flight("put", "$KV.x.a", Cause::Leaderless).into()));
     for subject in ["$KV.x.b", "$KV.x.c"] {
-        let refused = js.put(subject, Write::at(8), Bytes::new(), far).await;
-        assert_eq!(refused, Ok(Put::Refused(Refusal::Doubtful)), "{subject}");
+        let refused = js.put(subject, PublishOptions::at(8), Bytes::new(), far).await;
+        assert_eq!(refused, Ok(PublishVerdict::Refused(WriteRefusal::Doubtful)), "{subject}");
     }
     assert_eq!(js.stats().timeouts, 0);
 }
@@ -546,7 +560,7 @@ async fn an_error_that_nothing_better_follows_is_the_answer_long_before_the_dead
 async fn a_read_waits_past_members_without_a_leader() {
     let server = server().await;
     let js = bucket(&server).await;
-    stored(put(&js, "a", Write::at(0), "v").await);
+    stored(put(&js, "a", PublishOptions::at(0), "v").await);
     let _member = member(&server, "$JS.API.STREAM.MSG.GET.KV_t", &[LEADERLESS, "garbage"]).await;
     for _ in 0..20 {
         assert_eq!(last(&js, "a").await.unwrap().unwrap().revision, 1);

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use coordproto::answer::Cause;
-use engine::broker::Cluster;
+use engine::broker::EmbeddedCluster;
 use engine::env::Env;
 use engine::{Coordination, Error, connect_to};
 
@@ -14,8 +14,8 @@ const LOCK: &str = "lock:report";
 const TTL: Duration = Duration::from_secs(30);
 const PATIENCE: Duration = Duration::from_secs(60);
 
-async fn connect(broker: &Cluster) -> Coordination {
-    connect_to(broker.access().clone()).leases_only().await.unwrap()
+async fn connect(broker: &EmbeddedCluster) -> Coordination {
+    connect_to(broker.access().clone()).await.unwrap()
 }
 
 /// Takes the lock and releases it, and returns its token. It waits for a connection.
@@ -49,7 +49,7 @@ async fn until_bucket_lost(call: impl AsyncFn() -> Result<(), Error>) {
     }
 }
 
-fn data_of(broker: &Cluster) -> PathBuf {
+fn data_of(broker: &EmbeddedCluster) -> PathBuf {
     broker.directory().join(broker.members()[0].name()).join("data")
 }
 

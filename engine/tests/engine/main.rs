@@ -5,7 +5,6 @@ mod bound;
 mod broker;
 mod broker_access;
 mod broker_binary;
-mod broker_node;
 mod budget;
 mod campaigns;
 mod clocks;

@@ -6,46 +6,45 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::key::Key;
-use coordproto::record::brake::Brake;
-use coordproto::record::config::{Origin, Proposal};
-use coordproto::record::delivery::{Delivery, Hook};
-use coordproto::record::keyed::Keyed;
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::slot::{DUTIES, LEDGER};
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
-use engine::broker::{Cluster, Settings};
-use engine::coordination::Options;
+use engine::broker::{ClusterOptions, EmbeddedCluster};
+use engine::coordination::CoordinationOptions;
 use engine::env::Env;
-use engine::jetstream::Kind;
+use engine::jetstream::RequestKind;
 use engine::metrics::Metrics;
 use engine::slots::buckets::Buckets;
 use engine::slots::budgets::Caps;
 use engine::slots::table::Table;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::store::{Bucket, Expect, Write};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
+use engine::store::{Bucket, ExpectedRevision, WriteContent};
 use engine::{Acquire, Coordination};
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 
 const TTL: Duration = Duration::from_secs(30);
 
-type Handle = Coordination<Buckets<Faulty<Memory>>>;
+type Handle = Coordination<Buckets<FaultyStore<MemoryStore>>>;
 
 struct Fleet {
     env: Env,
-    faults: Faulty<Memory>,
+    faults: FaultyStore<MemoryStore>,
     node: Handle,
 }
 
 async fn fleet() -> Fleet {
     let env = Env::seeded(1);
-    let faults = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+    let faults = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
     Fleet { node: join_as("n1", &env, &faults).await, env, faults }
 }
 
-async fn join_as(node: &str, env: &Env, store: &Faulty<Memory>) -> Handle {
-    let options = Options { node: Some(node.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: TTL };
+async fn join_as(node: &str, env: &Env, store: &FaultyStore<MemoryStore>) -> Handle {
+    let options =
+        CoordinationOptions { node: Some(node.to_owned()), prefix: "t".to_owned(), replicas: 1, lease_ttl: TTL };
     Box::pin(Coordination::open(env.clone(), store, options)).await.unwrap()
 }
 
@@ -76,10 +75,6 @@ macro_rules! counts {
 fn held_and_lost(node: &Handle, class: &str) -> (u64, u64) {
     let metrics = node.metrics();
     (metrics.leases_held(class).unwrap(), metrics.leases_lost(class).unwrap())
-}
-
-fn delivery(node: &Handle, id: &str) -> Delivery {
-    Delivery { id: id.into(), from: "ada".into(), text: "hello".into(), at: node.now() }
 }
 
 #[tokio::test(start_paused = true)]
@@ -137,26 +132,16 @@ async fn slot_operation_counts_once_with_its_answer() {
     let _ = counts!(node, node.deliveries().claim(&later, second, now), "claims no 1");
     let _ = counts!(node, node.deliveries().release(&later), "claims no 1");
 
-    let origin = Origin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at: now };
-    let proposal = |revision| Proposal { expect_absent: true, ..Proposal::new(revision, origin.clone()) };
+    let origin =
+        RevisionOrigin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at: now };
+    let proposal =
+        |revision| ActivationProposal { expect_absent: true, ..ActivationProposal::new(revision, origin.clone()) };
     let (one, two) = (proposal("r1"), proposal("r2"));
     let _ = counts!(node, node.config().target(), "config no 1");
     let _ = counts!(node, node.config().activate(&one, Bytes::from("{}"), now), "config yes 1");
     let _ = counts!(node, node.config().activate(&two, Bytes::from("{}"), now), "config no 1");
     let _ = counts!(node, node.config().payload("r1"), "config yes 1");
     let _ = counts!(node, node.config().payload("r2"), "config no 1");
-
-    let (message, brake) = (delivery(&node, "m1"), Brake::none("ada"));
-    let _ = counts!(node, node.inbox().offer("ada", None, &message), "inbox yes 1");
-    let _ = counts!(node, node.inbox().offer("ada", None, &message), "inbox no 1");
-    let _ = counts!(node, node.inbox().send("ada", None, &message), "inbox no 1");
-    let (integration, id) = ("chat".to_owned(), "h1".to_owned());
-    let hook = Hook { integration, id, body: "{}".into(), at: now, ..Hook::default() };
-    let _ = counts!(node, node.inbox().offer_webhook(&hook, 0), "inbox yes 1");
-    let _ = counts!(node, node.inbox().offer_webhook(&hook, 0), "inbox no 1");
-    let _ = counts!(node, node.brakes().set(&brake, 0), "changes yes 1");
-    let _ = counts!(node, node.brakes().set(&brake, 0), "changes no 1");
-    let _ = counts!(node, node.brakes().crashes(), "changes yes 1");
 }
 
 /// Each of these calls meets a conflict or an existing record on its way.
@@ -169,10 +154,6 @@ async fn conflict_inside_an_operation_is_not_its_answer() {
     let _ = counts!(node, node.objects().agree_backend("s3"), "objects yes 1");
     let _ = counts!(node, node.objects().agree_backend("s3"), "objects yes 1");
     let _ = counts!(node, node.objects().agree_backend("disk"), "objects no 1");
-
-    let stale = node.inbox().failures("ada").await.unwrap();
-    let _ = counts!(node, node.inbox().change_failures(&stale, |counts| counts.begin("m1", 1)), "inbox yes 1");
-    let _ = counts!(node, node.inbox().change_failures(&stale, |counts| counts.begin("m1", 2)), "inbox yes 1");
 
     faults.choose(|_| Fault::Delay(Duration::from_millis(1)));
     let now = node.now();
@@ -195,9 +176,9 @@ async fn bad_argument_is_not_counted() {
 async fn unknown_counts_with_its_cause() {
     let Fleet { node, faults, .. } = fleet().await;
     assert!(node.ledger().record("ada", "t", "", node.now()).await.unwrap());
-    let (_, ledger) = node.buckets().iter().find(|(slot, _)| **slot == LEDGER).unwrap();
+    let (_, ledger) = node.buckets().opened().into_iter().find(|(slot, _)| **slot == LEDGER).unwrap();
     let key = coordproto::record::ledger::key("ada", "t").unwrap();
-    let _stored = ledger.put(&key, Write::Value(Bytes::from("?")), Expect::Any).await.unwrap();
+    let _stored = ledger.put(&key, WriteContent::Value(Bytes::from("?")), ExpectedRevision::Any).await.unwrap();
     let _ = counts!(node, node.ledger().worked("ada", &["t"]), "ledger unreadable 1");
 
     faults.choose(|_| Fault::DropRequest);
@@ -214,7 +195,7 @@ async fn dropped_operation_counts_as_cancelled_if_it_had_begun() {
     faults.choose(|_| Fault::Delay(Duration::from_secs(2)));
     counts!(node, async { drop(node.secrets().get("key")) },);
     let _ =
-        counts!(node, env.within(env.now() + Duration::from_secs(1), node.brakes().crashes()), "changes cancelled 1");
+        counts!(node, env.within(env.now() + Duration::from_secs(1), node.mailboxes().list()), "mailboxes cancelled 1");
     assert_eq!(node.metrics().latency("list").unwrap().sum(), Duration::from_secs(1));
     let _ = counts!(node, node.secrets().get("key"), "secrets no 1");
 }
@@ -233,7 +214,7 @@ async fn panic_in_an_operation_leaves_later_ones_counted() {
 async fn time_of_an_operation_is_in_its_group_and_within_a_tenth() {
     for (millis, below, bound) in [(3, "0.00275", "0.00302"), (48, "0.0479", "0.0525"), (11_000, "10", "11")] {
         let (Fleet { node, faults, .. }, took) = (fleet().await, Duration::from_millis(millis));
-        faults.choose(move |call| if call.verb == Verb::Read { Fault::Delay(took) } else { Fault::None });
+        faults.choose(move |call| if call.verb == BucketVerb::Read { Fault::Delay(took) } else { Fault::None });
         let _ = join(node.secrets().get("key"), node.holder("seat:a")).await;
         let metrics = node.metrics();
         let reads = metrics.latency("read").unwrap();
@@ -295,8 +276,9 @@ async fn expired_lease_is_lost_once() {
 async fn lease_whose_record_was_removed_is_lost_by_its_renewal() {
     let Fleet { node, .. } = fleet().await;
     let lease = node.wait_for("lock:a", TTL).await.unwrap();
-    let (_, duties) = node.buckets().iter().find(|(slot, _)| **slot == DUTIES).unwrap();
-    let _stored = duties.put(&Key::parse("lock.a").unwrap(), Write::Removal, Expect::Any).await.unwrap();
+    let (_, duties) = node.buckets().opened().into_iter().find(|(slot, _)| **slot == DUTIES).unwrap();
+    let _stored =
+        duties.put(&Key::parse("lock.a").unwrap(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
     counts!(node, lease.lost(), "lease_renew no 1");
     let _ = counts!(node, lease.release(), "lease_release no 1");
     assert_eq!(held_and_lost(&node, "lock"), (0, 1));
@@ -305,10 +287,11 @@ async fn lease_whose_record_was_removed_is_lost_by_its_renewal() {
 #[tokio::test(start_paused = true)]
 async fn lease_whose_record_was_removed_since_its_renewal_is_lost_by_its_release_or_drop() {
     let Fleet { env, node, .. } = fleet().await;
-    let (_, duties) = node.buckets().iter().find(|(slot, _)| **slot == DUTIES).unwrap();
+    let (_, duties) = node.buckets().opened().into_iter().find(|(slot, _)| **slot == DUTIES).unwrap();
     let removed = async |name: &str| {
         let lease = node.wait_for(name, TTL).await.unwrap();
-        let _stored = duties.put(lease.handle().resource().key(), Write::Removal, Expect::Any).await.unwrap();
+        let _stored =
+            duties.put(lease.handle().resource().key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
         assert!(lease.is_held());
         lease
     };
@@ -322,9 +305,9 @@ async fn lease_whose_record_was_removed_since_its_renewal_is_lost_by_its_release
 
 /// The compiler checks this: generic code can spawn a table's operations without a bound `Sync` on the name.
 #[expect(dead_code, reason = "it only has to compile")]
-fn table_operation_is_send_if_its_name_is<R>(table: &Table<Memory, R>, name: R::Name<'_>)
+fn table_operation_is_send_if_its_name_is<R>(table: &Table<MemoryStore, R>, name: R::Name<'_>)
 where
-    R: Keyed + Send + Sync,
+    R: KeyedRecord + Send + Sync,
     for<'a> R::Name<'a>: Send,
 {
     fn send(_: impl Send) {}
@@ -334,7 +317,10 @@ where
 #[tokio::test]
 async fn restart_of_the_broker_shows_and_no_counter_goes_back() {
     let (env, within) = (Env::system(), Duration::from_secs(60));
-    let cluster = Cluster::start(Settings { ready_within: within, ..Settings::new(1) }, env.clone()).await.unwrap();
+    let cluster =
+        EmbeddedCluster::start(ClusterOptions { ready_within: within, ..ClusterOptions::new(1) }, env.clone())
+            .await
+            .unwrap();
     let node = engine::connect_to(cluster.access().clone()).within(within).await.unwrap();
     let until = async |what: &str, holds: fn(&Metrics) -> bool| {
         let by = env.now() + within;
@@ -346,7 +332,7 @@ async fn restart_of_the_broker_shows_and_no_counter_goes_back() {
     let Acquire::Held(lease) = node.acquire("lock:a", TTL).await.unwrap() else { panic!("it is free") };
     assert!(lease.release().await.unwrap());
     let (before, again) = (node.metrics(), node.metrics());
-    assert!(before.is_connected() && before.connection().of(Kind::Publish) >= 4);
+    assert!(before.is_connected() && before.connection().of(RequestKind::Publish) >= 4);
     assert_eq!(before.connection().total(), again.connection().total(), "a snapshot sends nothing");
 
     let member = &cluster.members()[0];
@@ -370,7 +356,7 @@ async fn restart_of_the_broker_shows_and_no_counter_goes_back() {
         "crewlet_store_connected 1".to_owned(),
         format!("crewlet_store_resends_total {}", away.connection().resends),
         format!("crewlet_store_connection_losses_total {}", connection.disconnects),
-        format!("crewlet_store_requests_total{{kind=\"publish\"}} {}", connection.of(Kind::Publish)),
+        format!("crewlet_store_requests_total{{kind=\"publish\"}} {}", connection.of(RequestKind::Publish)),
     ] {
         assert!(after.prometheus().lines().any(|sample| sample == line), "{line}");
     }

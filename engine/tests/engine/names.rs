@@ -57,7 +57,7 @@ async fn empty_name_is_refused() {
 #[tokio::test]
 async fn groups_of_any_name_grant_shards_of_any_name_on_a_broker() {
     let env = Env::system();
-    let program = engine::embedded().leases_only().await.unwrap();
+    let program = engine::embedded().await.unwrap();
     let longest_group = "é".repeat(128);
     let longest_shard = "x".repeat(1019);
     let names = BTreeSet::from_iter(NAMES.into_iter().chain([longest_shard.as_str()]));

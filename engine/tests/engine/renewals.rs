@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use coordproto::key::Resource;
-use engine::coordination::Options;
-use engine::coordination::keeper::{Keeper, seats_per_burst};
+use engine::coordination::CoordinationOptions;
+use engine::coordination::keeper::{LeaseKeeper, seats_per_burst};
 use engine::env::Env;
-use engine::lease::{Claim, Config, LeaseRequest, Leases};
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::lease::{LeaseClaim, LeaseConfig, LeaseRequest, Leases};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 use engine::{Acquire, Coordination};
 
 use crate::elections::{SECOND, TTL};
@@ -17,8 +17,8 @@ use crate::elections::{SECOND, TTL};
 #[tokio::test(start_paused = true)]
 async fn seats_are_renewed_once_a_heartbeat_in_bounded_bursts_that_end_with_the_presence() {
     let env = Env::seeded(1);
-    let options = Options { node: Some("n1".into()), prefix: "t".into(), replicas: 1, lease_ttl: TTL };
-    let fleet = Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap();
+    let options = CoordinationOptions { node: Some("n1".into()), prefix: "t".into(), replicas: 1, lease_ttl: TTL };
+    let fleet = Coordination::open(env.clone(), &MemoryStore::new(env.clone()), options).await.unwrap();
     let _presence = fleet.announce(serde_json::json!({})).await.unwrap();
     for (seats, bursts) in [(1000, 8), (4800, 32), (128, 1)] {
         let mut held = Vec::new();
@@ -41,13 +41,13 @@ async fn seats_are_renewed_once_a_heartbeat_in_bounded_bursts_that_end_with_the_
 #[tokio::test(start_paused = true)]
 async fn large_burst_of_renewals_has_a_limited_number_under_way() {
     let env = Env::seeded(1);
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-    let leases = Leases::open(env.clone(), &store, &Config::default()).await.unwrap();
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
+    let leases = Leases::open(env.clone(), &store, &LeaseConfig::default()).await.unwrap();
     let (began, ttl, mut held) = (env.now(), leases.lease_ttl(), Vec::new());
-    let keeper = Keeper::start(env.clone(), leases.clone(), began, None);
+    let keeper = LeaseKeeper::start(env.clone(), leases.clone(), began, None);
     for seat in 0..2_500 {
         let terms = LeaseRequest::new(Resource::parse(&format!("seat:{seat}")).unwrap(), "n1:a", ttl);
-        let Ok(Claim::Held(lease)) = leases.claim(&terms).await else { panic!("it is free") };
+        let Ok(LeaseClaim::Held(lease)) = leases.claim(&terms).await else { panic!("it is free") };
         held.push(keeper.keep(lease, ttl));
     }
     // The second burst has no reply within its deadline, and sends no further renewal.
@@ -55,7 +55,8 @@ async fn large_burst_of_renewals_has_a_limited_number_under_way() {
         let sent = Arc::new(AtomicUsize::new(0));
         let counted = sent.clone();
         store.choose(move |call| {
-            counted.fetch_add((call.verb == Verb::Put && call.about.starts_with("seat.")).into(), Ordering::Relaxed);
+            counted
+                .fetch_add((call.verb == BucketVerb::Put && call.about.starts_with("seat.")).into(), Ordering::Relaxed);
             Fault::Delay(delay)
         });
         for (after, expected) in [(delay / 2, 2_048), (delay + SECOND / 10, in_all)] {

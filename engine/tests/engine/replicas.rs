@@ -2,11 +2,12 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use coordproto::backup::Cursor;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Tail, Version};
-use engine::store::memory::{Memory, MemoryBucket};
-use engine::store::{Bucket, BucketSpec, Delivery, Expect, Put, ReadConsistency, Store, Write, bulk};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{FullScan, KeyVersion, PageCursor, StreamTail};
+use engine::store::memory::{MemoryBucket, MemoryStore};
+use engine::store::{
+    Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, ScannedRecord, Store, WriteContent, bulk,
+};
 use futures_util::FutureExt;
 use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
@@ -23,13 +24,13 @@ struct Replica {
     /// The keys that it has lost for good.
     lost: Mutex<Vec<Key>>,
     /// The records that the leader has purged, and that a full scan still finds.
-    unpurged: Mutex<Vec<(Key, Version)>>,
+    unpurged: Mutex<Vec<(Key, KeyVersion)>>,
     /// For how many replies it lacks [`rewritten`], whose replacement lies beyond each of them.
     catches_up_for: AtomicU32,
 }
 
 impl Replica {
-    fn hide_from(&self, entries: &mut Vec<(Key, Version)>) {
+    fn hide_from(&self, entries: &mut Vec<(Key, KeyVersion)>) {
         entries.retain(|(key, _)| !self.lost.lock().contains(key));
         if self.hides_rewritten() {
             entries.retain(|(key, _)| *key != rewritten());
@@ -49,19 +50,19 @@ impl Hooks for Replica {
     /// The shortcuts are the subject of these tests.
     const LIES: bool = false;
 
-    fn drain(&self, mut scan: FullScan) -> FullScan {
+    fn scan_all(&self, mut scan: FullScan) -> FullScan {
         self.hide_from(&mut scan.entries);
         scan.entries.extend(self.unpurged.lock().clone());
         scan.entries.sort_by_key(|(_, version)| version.revision);
         scan
     }
 
-    fn tail(&self, mut tail: Tail) -> Tail {
+    fn tail(&self, mut tail: StreamTail) -> StreamTail {
         self.hide_from(&mut tail.entries);
         tail
     }
 
-    fn skips(&self, delivery: &Delivery) -> bool {
+    fn skips(&self, delivery: &ScannedRecord) -> bool {
         delivery.key == Some(rewritten()) && self.hides_rewritten()
     }
 }
@@ -75,13 +76,14 @@ fn rewritten() -> Key {
 }
 
 async fn write(bucket: &MemoryBucket, key: &Key) {
-    let written = tokio::task::coop::unconstrained(bucket.put(key, Write::Value("v".into()), Expect::Any)).await;
-    assert!(matches!(written, Ok(Put::Stored(_))));
+    let written =
+        tokio::task::coop::unconstrained(bucket.put(key, WriteContent::Value("v".into()), ExpectedRevision::Any)).await;
+    assert!(matches!(written, Ok(PutAnswer::Stored(_))));
 }
 
 /// A bucket with three replicas and this many keys, as a reader sees it.
 async fn reader_of(keys: usize) -> Hooked<MemoryBucket, Replica> {
-    let memory: Memory = Processes::new().memory;
+    let memory: MemoryStore = Processes::new().memory;
     let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 3 };
     let leader = memory.open(&spec).await.unwrap();
     for number in 0..keys {
@@ -103,8 +105,8 @@ async fn purge(replica: &Replica, key: Key) {
 async fn is_exact(reader: &Hooked<MemoryBucket, Replica>) -> bool {
     let by = reader.deadline();
     let quorum = ReadConsistency::Quorum(reader.barrier(by).await.unwrap());
-    let listing = reader.list(&Filter::every(), &quorum, by).await.unwrap();
-    let index = reader.index(&Filter::every(), by).await.unwrap();
+    let listing = reader.list(&KeyFilter::every(), &quorum, by).await.unwrap();
+    let index = reader.index(&KeyFilter::every(), by).await.unwrap();
     listing.entries.into_iter().map(|(key, _)| key).eq(index.keys())
 }
 
@@ -162,7 +164,7 @@ async fn reading_by_sequence_has_a_rewritten_key_that_replicas_hide_behind_many_
         let reader = reader_of(MIRRORED_KEYS).await;
         // The first reply comes before any barrier.
         reader.hooks.catches_up_for.store(hidden_behind_barriers + 1, Ordering::Relaxed);
-        let (entries, next) = bulk::page(&reader, Cursor::default()).await.unwrap();
+        let (entries, next) = bulk::page(&reader, PageCursor::default()).await.unwrap();
         assert_eq!(next, None);
         assert!(entries.iter().any(|(key, _)| *key == rewritten()), "{hidden_behind_barriers}");
         assert_eq!(reader.hooks.catches_up_for.load(Ordering::Relaxed), 0, "the replica has answered");

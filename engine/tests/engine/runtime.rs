@@ -43,7 +43,7 @@ async fn blocked_program_keeps_its_lock_and_its_place_in_a_group() {
     let (is_blocked, blocked) = oneshot::channel();
     let (unblock, unblocked) = mpsc::channel::<()>();
     let program = start_program(async move || {
-        let program = connect_to(access).leases_only().await.unwrap();
+        let program = connect_to(access).await.unwrap();
         let lock = program.wait_for("lock:report", TTL).await.unwrap();
         let mut shards = program.shards("orders", 0..2).ttl(TTL).await.unwrap();
         let held = [shards.next().await, shards.next().await];
@@ -53,7 +53,7 @@ async fn blocked_program_keeps_its_lock_and_its_place_in_a_group() {
         assert_eq!(held.iter().filter(|shard| shard.is_recalled()).count(), 1, "the newcomer's share");
     });
     let token = blocked.await.unwrap();
-    let other = connect_to(broker.access().clone()).leases_only().await.unwrap();
+    let other = connect_to(broker.access().clone()).await.unwrap();
     let mut newcomer = other.shards("orders", 0..2).ttl(TTL).await.unwrap();
     assert!(env.within(env.now() + TTL * 2, newcomer.next()).await.is_err(), "its share is not given back yet");
     assert_eq!(other.holder("lock:report").await.unwrap().map(|holder| holder.epoch), Some(token));
@@ -64,7 +64,7 @@ async fn blocked_program_keeps_its_lock_and_its_place_in_a_group() {
 #[tokio::test]
 async fn lost_resolves_without_the_timers_of_the_program() {
     let broker = broker().await;
-    let program = connect_to(broker.access().clone()).leases_only().await.unwrap();
+    let program = connect_to(broker.access().clone()).await.unwrap();
     let lease = program.wait_for("lock:report", Duration::from_secs(1)).await.unwrap();
     broker.members()[0].pause().await.unwrap();
     // One blocked worker can keep all timers of its runtime from firing. This runtime has no timers at all.
@@ -82,7 +82,7 @@ async fn run_child(test: &str, url: &str) -> (i32, String) {
 #[tokio::test]
 async fn process_that_ends_releases_its_locks_and_shards() {
     if let Ok(url) = std::env::var(CHILD_URL) {
-        let program = connect(url).leases_only().await.unwrap();
+        let program = connect(url).await.unwrap();
         let mut shards = program.shards("orders", 0..1).ttl(LONG_TTL).await.unwrap();
         let shard = shards.next().await;
         let mut locks = take_locks(&program, 40, LONG_TTL).await;
@@ -97,7 +97,7 @@ async fn process_that_ends_releases_its_locks_and_shards() {
     let broker = broker().await;
     let (code, output) = run_child("process_that_ends_releases_its_locks_and_shards", &broker.access().exposed()).await;
     assert!(code == 0 && output.contains("1 passed"), "{output}");
-    let next = connect_to(broker.access().clone()).leases_only().await.unwrap();
+    let next = connect_to(broker.access().clone()).await.unwrap();
     let env = Env::system();
     let take_over = async {
         for number in 0..40 {
@@ -111,7 +111,7 @@ async fn process_that_ends_releases_its_locks_and_shards() {
 #[tokio::test]
 async fn process_ends_although_its_background_work_does_not() {
     if let Ok(url) = std::env::var(CHILD_URL) {
-        let program = connect(url).leases_only().await.unwrap();
+        let program = connect(url).await.unwrap();
         let mut shards = program.shards("orders", 0..1).await.unwrap();
         // The member cannot leave its group without this shard.
         std::mem::forget(shards.next().await);

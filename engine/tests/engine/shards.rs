@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use coordproto::key::Filter;
+use coordproto::key::KeyFilter;
 use coordproto::slot::{DUTIES, DUTY_TTL_MAX, EPOCHS, Slot};
 use engine::env::Env;
 use engine::jiff::SignedDuration;
 use engine::store::Bucket;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 use engine::tasks::{self, Task};
 use engine::{Error, Shard, Shards};
 use futures_util::FutureExt;
@@ -49,7 +49,7 @@ struct Group {
 /// A process whose workers give their shards back when they are asked.
 struct Member {
     name: &'static str,
-    link: Faulty<Memory>,
+    link: FaultyStore<MemoryStore>,
     /// Dropping it makes the process leave.
     names: mpsc::UnboundedSender<(u64, Range<u32>)>,
     running: Task<()>,
@@ -286,7 +286,7 @@ async fn group_at_rest_lists_no_shards_and_can_renew_once_for_each_process() {
             let listings = listings.clone();
             member.link.choose(move |call| {
                 match call.verb {
-                    Verb::Put => drop(writes.fetch_add(1, Ordering::Relaxed)),
+                    BucketVerb::Put => drop(writes.fetch_add(1, Ordering::Relaxed)),
                     _ if call.about.contains("seat") => drop(listings.fetch_add(1, Ordering::Relaxed)),
                     _ => {}
                 }
@@ -310,7 +310,7 @@ async fn join_lists_no_shards_although_releases_end_one_by_one() {
         let mut delays = (1..=5).map(|fifths| SECOND / 5 * fifths).cycle();
         member.link.choose(move |call| {
             listings.fetch_add(usize::from(call.about.contains("seat.>")), Ordering::Relaxed);
-            if call.verb == Verb::Put { Fault::Delay(delays.next().unwrap()) } else { Fault::None }
+            if call.verb == BucketVerb::Put { Fault::Delay(delays.next().unwrap()) } else { Fault::None }
         });
     }
     let _newcomer = group.join("c", 30).await;
@@ -428,8 +428,8 @@ async fn shards_return_to_their_named_processes_after_all_have_stopped() {
 
 /// The keys that a slot's bucket has.
 async fn keys_of(node: &Node, slot: &Slot) -> Vec<String> {
-    let (_, bucket) = node.buckets().iter().find(|(opened, _)| *opened == slot).unwrap();
-    bucket.index(&Filter::every(), bucket.deadline()).await.unwrap().names().map(str::to_owned).collect()
+    let (_, bucket) = node.buckets().opened().into_iter().find(|(opened, _)| *opened == slot).unwrap();
+    bucket.index(&KeyFilter::every(), bucket.deadline()).await.unwrap().names().map(str::to_owned).collect()
 }
 
 #[tokio::test(start_paused = true)]

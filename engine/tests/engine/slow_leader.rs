@@ -6,11 +6,11 @@ use std::time::Duration;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::{Key, Resource};
 use engine::Lease;
-use engine::coordination::keeper::Keeper;
+use engine::coordination::keeper::LeaseKeeper;
 use engine::env::{Env, Instant};
-use engine::lease::{Claim, Config, LeaseRequest, Leases};
-use engine::store::memory::Memory;
-use engine::store::{Bucket, Condition, Sent, Write};
+use engine::lease::{LeaseClaim, LeaseConfig, LeaseRequest, Leases};
+use engine::store::memory::MemoryStore;
+use engine::store::{Bucket, SendReply, WriteCondition, WriteContent};
 use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
 
@@ -37,12 +37,12 @@ impl Hooks for Leader {
         &self,
         below: &impl Bucket,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> Result<Sent, Error> {
+    ) -> Result<SendReply, Error> {
         if self.0.lock().removed == Some(key.as_str()) {
-            below.send(key, Write::Removal, None, by).await?;
+            below.send(key, WriteContent::Removal, None, by).await?;
             return below.send(key, write, condition, by).await;
         }
         let delay = {
@@ -58,13 +58,13 @@ impl Hooks for Leader {
 }
 
 /// Holds the seats, whose first renewal is due after one heartbeat.
-async fn hold(env: &Env, seats: usize, script: Script) -> (Arc<Leader>, Vec<Lease<Hooked<Memory, Leader>>>) {
-    let store = Hooked::new(Memory::new(env.clone()), Leader::default());
-    let leases = Leases::open(env.clone(), &store, &Config::default()).await.unwrap();
-    let (keeper, mut held) = (Keeper::start(env.clone(), leases.clone(), env.now(), None), Vec::new());
+async fn hold(env: &Env, seats: usize, script: Script) -> (Arc<Leader>, Vec<Lease<Hooked<MemoryStore, Leader>>>) {
+    let store = Hooked::new(MemoryStore::new(env.clone()), Leader::default());
+    let leases = Leases::open(env.clone(), &store, &LeaseConfig::default()).await.unwrap();
+    let (keeper, mut held) = (LeaseKeeper::start(env.clone(), leases.clone(), env.now(), None), Vec::new());
     for seat in 0..seats {
         let terms = LeaseRequest::new(Resource::parse(&format!("seat:{seat}")).unwrap(), "n1:a", HEARTBEAT * 3);
-        let Ok(Claim::Held(lease)) = leases.claim(&terms).await else { panic!("it is free") };
+        let Ok(LeaseClaim::Held(lease)) = leases.claim(&terms).await else { panic!("it is free") };
         held.push(keeper.keep(lease, HEARTBEAT * 3));
     }
     env.sleep(SECOND / 2).await;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
-use coordproto::waiters::Notice;
+use coordproto::waiters::WaiterNotice;
 use engine::coordination::waiters::WaitLimits;
 use engine::store::Store;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::{Acquire, Coordination, Error, tasks};
 use futures_util::future::join_all;
 use kit::{Hooked, Hooks};
@@ -64,7 +64,7 @@ async fn processes_that_take_a_free_lock_in_turn_need_one_write_for_each_claim()
     let processes = Processes::new();
     let calls = Arc::new(Mutex::new(Vec::new()));
     let noted = calls.clone();
-    let link = Faulty::new(processes.memory.clone(), processes.env.clone(), move |call| {
+    let link = FaultyStore::new(processes.memory.clone(), processes.env.clone(), move |call| {
         noted.lock().push(call.verb);
         Fault::None
     });
@@ -73,7 +73,7 @@ async fn processes_that_take_a_free_lock_in_turn_need_one_write_for_each_claim()
         calls.lock().clear();
         assert!(node.wait_for(LOCK, TTL).await.unwrap().release().await.unwrap());
         // A process listens from its first request on.
-        assert!(turn < 2 || *calls.lock() == [Verb::Put; 2], "{turn}: {:?}", calls.lock());
+        assert!(turn < 2 || *calls.lock() == [BucketVerb::Put; 2], "{turn}: {:?}", calls.lock());
         processes.env.sleep(Duration::from_millis(1)).await;
     }
 }
@@ -451,7 +451,7 @@ async fn sixty_dead_waiters_block_a_free_lock_for_a_second_and_the_live_ones_kee
         let (line, _) = notices.next_named().await.unwrap();
         env.sleep(SECOND).await;
         for since in 0..60 {
-            let last_notice = Notice::Waiting { node: format!("dead{since}"), since: Some(since), granted: 0 };
+            let last_notice = WaiterNotice::Waiting { node: format!("dead{since}"), since: Some(since), granted: 0 };
             let payload = serde_json::to_vec(&last_notice).unwrap();
             holder.broadcast().send(&format!("waiters.{line}"), payload.into()).await.unwrap();
         }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use engine::coordination::Options;
+use engine::coordination::CoordinationOptions;
 use engine::env::Env;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 use engine::{Acquire, Coordination, Error, Request};
 use futures_util::future::{join, join_all};
 
@@ -15,11 +15,11 @@ use crate::elections::{SECOND, TTL, hold};
 use crate::processes::Processes;
 
 /// A leader that is cut off from the others stores nothing, and repeats what it knew at the first request.
-fn cut_off_leader(call: &Call<'_>) -> Fault {
+fn cut_off_leader(call: &BucketCall<'_>) -> Fault {
     match call.verb {
-        Verb::Put => Fault::DropRequest,
-        Verb::Read => Fault::Before,
-        Verb::KeyScan => Fault::Silent(0),
+        BucketVerb::Put => Fault::DropRequest,
+        BucketVerb::Read => Fault::Before,
+        BucketVerb::KeyScan => Fault::Silent(0),
         _ => Fault::Stale,
     }
 }
@@ -29,13 +29,13 @@ async fn watch_returns_each_change_at_once_and_within_a_second_if_its_consumer_f
     for (fault, within) in [(Fault::None, Duration::ZERO), (Fault::Broken(0), SECOND), (Fault::Silent(0), SECOND)] {
         for class in ["lock", "node", "seat"] {
             let env = Env::seeded(1);
-            let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-            let options = Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: TTL };
+            let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
+            let options = CoordinationOptions { node: None, prefix: "t".into(), replicas: 1, lease_ttl: TTL };
             let fleet = Coordination::open(env.clone(), &store, options).await.unwrap();
             let mut watch = fleet.watch(class).unwrap();
             assert_eq!(watch.changed().await.unwrap(), []);
             let mut once = Some(fault);
-            store.choose(move |call| once.take_if(|_| call.verb == Verb::KeyScan).unwrap_or(Fault::None));
+            store.choose(move |call| once.take_if(|_| call.verb == BucketVerb::KeyScan).unwrap_or(Fault::None));
             let mut held = None;
             for holders in [1, 0, 1, 0] {
                 let change = async {
@@ -118,7 +118,7 @@ async fn watch_at_rest_reports_a_cut_off_leader_and_never_its_list() {
         assert!(env.within(env.now() + SECOND * 2, watch.changed()).await.is_err());
 
         link.choose(
-            move |call| if is_from_before || call.verb == Verb::Put { cut_off_leader(call) } else { Fault::None },
+            move |call| if is_from_before || call.verb == BucketVerb::Put { cut_off_leader(call) } else { Fault::None },
         );
         env.within(env.now() + SECOND * 12, watch.changed()).await.unwrap().unwrap_err();
     }
@@ -146,8 +146,8 @@ async fn watches_at_rest_write_once_in_five_seconds_and_do_not_wake_each_other()
         let writes = writes.clone();
         let listings = listings.clone();
         move |call| {
-            writes.fetch_add(u32::from(call.verb == Verb::Put), Ordering::Relaxed);
-            listings.fetch_add(u32::from(call.verb == Verb::Index), Ordering::Relaxed);
+            writes.fetch_add(u32::from(call.verb == BucketVerb::Put), Ordering::Relaxed);
+            listings.fetch_add(u32::from(call.verb == BucketVerb::Index), Ordering::Relaxed);
             Fault::None
         }
     });

@@ -4,7 +4,8 @@
 
 use std::process::ExitCode;
 
-use coordproto::{input, terminal};
+use coordproto::input;
+use nodeproto::terminal;
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::layer::SubscriberExt;

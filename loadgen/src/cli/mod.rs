@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use coordproto::terminal;
+use nodeproto::terminal;
 
 use crate::driver::options::{Order, Output};
 use crate::results::compare::CompareArgs;

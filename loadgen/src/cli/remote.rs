@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::broker::{Cluster, Settings, Store};
+use engine::broker::{ClusterOptions, DataLocation, EmbeddedCluster};
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
@@ -107,7 +107,11 @@ async fn serve(args: TestbedArgs) -> Result<Exit, Box<dyn Error>> {
     let mut broker = None;
     let provider = Provider::start(env.clone(), 0, Pace::default(), echo.clone()).await?;
     let mut fleet = if args.external {
-        let started = Cluster::start(Settings { store: Store::Memory, ..Settings::new(1) }, env.clone()).await?;
+        let started = EmbeddedCluster::start(
+            ClusterOptions { store: DataLocation::Memory, ..ClusterOptions::new(1) },
+            env.clone(),
+        )
+        .await?;
         Fleet::on_brokers(&args.dir, &secret(), &broker.insert(started).access().exposed(), ["n1"])?
     } else if args.init {
         Fleet::init(&args.dir, args.crewlet.as_deref(), args.members.into(), &[]).await?

@@ -9,12 +9,12 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::terminal;
 use engine::broker::{Access, Tls};
 use engine::env::{Env, Instant};
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use engine::tasks;
 use futures_util::future::OptionFuture;
+use nodeproto::terminal;
 use serde_json::{Map, Value};
 
 use self::distance::Distance;
@@ -136,7 +136,7 @@ async fn measure<S: Scenario>(
     (seed, earlier): (u64, Option<Report>),
     env: &Env,
     distance: Option<&Distance>,
-    brokers: Option<(&Target, Nats)>,
+    brokers: Option<(&Target, NatsStore)>,
     mut signals: Signals,
 ) -> Result<(Exit, String), Exit> {
     let brokers = brokers.as_ref().map(|(target, first)| (*target, first));

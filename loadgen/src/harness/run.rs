@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use coordproto::answer::Error;
 use engine::env::{Env, Instant};
-use engine::jetstream::Meter;
-use engine::lease::{Config, Leases};
+use engine::jetstream::CostMeter;
+use engine::lease::{LeaseConfig, Leases};
 use engine::store::{BucketSpec, OpenError, Store};
 use engine::tasks::Task;
 use futures_util::future::join_all;
@@ -120,7 +120,7 @@ impl Run {
         request: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
         let started = self.recorder.op(name).arrival(due).start(self.env.now());
-        let (answer, cost) = Meter::measure(request).await;
+        let (answer, cost) = CostMeter::measure(request).await;
         started.finish(Outcome::of(&answer, yes), self.env.now(), cost.requests);
         if let Err(error) = &answer {
             let error: Error = error.clone().into();
@@ -138,7 +138,7 @@ impl Run {
     pub(crate) async fn leases<S: Store>(&self, store: &S, lease_ttl: Duration) -> Result<Leases<S>, OpenError> {
         let prefix = self.prefix.clone();
         let replicas = self.replicas;
-        Leases::open(self.env.clone(), store, &Config { prefix, lease_ttl, replicas }).await
+        Leases::open(self.env.clone(), store, &LeaseConfig { prefix, lease_ttl, replicas }).await
     }
 
     /// Starts an operation at each due time until the run is over, without waiting for earlier ones. Then waits for all of them.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use coordproto::slot::SLOTS;
 use engine::env::Instant;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -68,7 +68,7 @@ pub(crate) trait Scenario: Sized {
     }
 
     /// Connects the clients, and works until the run is over. `first` is the store of client 0; `target` opens the others.
-    fn work(&self, target: &Target, first: &Nats) -> impl Future<Output = Result<(), Unavailable>>;
+    fn work(&self, target: &Target, first: &NatsStore) -> impl Future<Output = Result<(), Unavailable>>;
 
     /// Works until the run is over, on the scenario's own brokers. `Run::replicas` is their number.
     fn work_alone(&self) -> impl Future<Output = Result<(), Unavailable>> {

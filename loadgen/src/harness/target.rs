@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use async_nats::Client;
-use coordproto::api::requests::Storage;
-use engine::broker::{self, Access, BrokerError, Cluster, Member, Settings, SyncInterval};
+use coordproto::jetstream::requests::StorageType;
+use engine::broker::{self, Access, BrokerError, ClusterMember, ClusterOptions, EmbeddedCluster, SyncInterval};
 use engine::env::{Env, Instant};
-use engine::jetstream::{ConnectError, Jetstream, Options};
+use engine::jetstream::{ConnectError, ConnectionOptions, Jetstream};
 use engine::store::OpenError;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::future::{BoxFuture, join_all, try_join_all};
 use parking_lot::Mutex;
 use testbed::Network;
@@ -81,7 +81,7 @@ pub(crate) struct Target {
     env: Env,
     pub(crate) access: Access,
     /// The embedded brokers, and when they sync writes to disk; `None` for an external NATS.
-    embedded: Option<(Cluster, SyncInterval)>,
+    embedded: Option<(EmbeddedCluster, SyncInterval)>,
     /// Each closes one connection.
     closers: Mutex<Vec<BoxFuture<'static, ()>>>,
 }
@@ -92,9 +92,10 @@ impl Target {
     /// # Errors
     /// When a broker does not start.
     pub(crate) async fn embedded(members: u8, env: &Env, network: Option<&Network>) -> Result<Target, Unavailable> {
-        let settings = Settings { routes: network.map(Network::routes).unwrap_or_default(), ..Settings::new(members) };
+        let settings =
+            ClusterOptions { routes: network.map(Network::routes).unwrap_or_default(), ..ClusterOptions::new(members) };
         let sync = settings.sync;
-        let cluster = Cluster::start(settings, env.clone()).await?;
+        let cluster = EmbeddedCluster::start(settings, env.clone()).await?;
         Ok(Target {
             env: env.clone(),
             access: cluster.access().clone(),
@@ -113,22 +114,22 @@ impl Target {
     ///
     /// # Errors
     /// When no broker can be reached.
-    pub(crate) async fn store(&self, client: usize) -> Result<Nats, Unavailable> {
+    pub(crate) async fn store(&self, client: usize) -> Result<NatsStore, Unavailable> {
         let base = self.access.connect_options().await?;
         // The connection's name in the broker's monitoring.
-        let options = Options::named(format!("loadgen-n{client:03}"));
+        let options = ConnectionOptions::named(format!("loadgen-n{client:03}"));
         let connect = Jetstream::connect(self.env.clone(), self.access.urls(), base, options);
         let jetstream = Box::pin(connect).await?;
         self.closers.lock().push(Box::pin(jetstream.closer()));
-        Ok(Nats::new(jetstream, Storage::File))
+        Ok(NatsStore::new(jetstream, StorageType::File))
     }
 
     /// Connects the clients of a scenario, and opens what each needs. `first` is the store of client 0.
     pub(crate) async fn connect<T>(
         &self,
         clients: usize,
-        first: &Nats,
-        open: impl AsyncFn(usize, Nats) -> Result<T, Unavailable>,
+        first: &NatsStore,
+        open: impl AsyncFn(usize, NatsStore) -> Result<T, Unavailable>,
     ) -> Result<Vec<T>, Unavailable> {
         let opened = first_then_all(clients, async |client| {
             let store = if client == 0 { first.clone() } else { self.store(client).await? };
@@ -138,7 +139,7 @@ impl Target {
     }
 
     /// The replicas for each bucket: three in a cluster, one on a single server.
-    pub(crate) fn replicas(&self, store: &Nats) -> u8 {
+    pub(crate) fn replicas(&self, store: &NatsStore) -> u8 {
         let clustered = match &self.embedded {
             Some((cluster, _)) => cluster.members().len() > 1,
             None => store.jetstream().server().cluster.is_some(),
@@ -147,7 +148,7 @@ impl Target {
     }
 
     /// The brokers' description for the report.
-    pub(crate) fn described(&self, store: &Nats) -> Described {
+    pub(crate) fn described(&self, store: &NatsStore) -> Described {
         Described {
             nats_server_version: Some(store.jetstream().server().version),
             replicas: Some(usize::from(self.replicas(store))),
@@ -178,7 +179,7 @@ impl Target {
     }
 
     /// The embedded members and the access to their system account; `None` for an external NATS.
-    pub(crate) fn members(&self) -> Option<(&[Member], &Access)> {
+    pub(crate) fn members(&self) -> Option<(&[ClusterMember], &Access)> {
         self.embedded.as_ref().map(|(cluster, _)| (cluster.members(), cluster.system_access()))
     }
 

@@ -34,8 +34,8 @@ impl<S: Subscriber> Layer<S> for Counter {
         let [package, name] =
             [event.metadata().target(), &fields.message].map(|text| text.split(':').next().unwrap_or_default());
         let name = match (package, name) {
-            ("crewlet", "fault_raised") => format!("{name}/{}", fields.kind),
-            ("crewlet" | "engine", _) => name.to_owned(),
+            ("crewlet_state", "fault_raised") => format!("{name}/{}", fields.kind),
+            ("crewlet" | "crewlet_agents" | "crewlet_cluster" | "crewlet_state" | "engine", _) => name.to_owned(),
             // Other programs log free text.
             _ => package.to_owned(),
         };
@@ -75,11 +75,11 @@ mod tests {
         static COUNTED: Mutex<Counts> = Mutex::new(Counts::new());
         tracing::subscriber::with_default(tracing_subscriber::registry().with(counter(&COUNTED)), || {
             for kind in ["disk", "no_quorum", "disk"] {
-                tracing::error!(target: "crewlet::faults", kind, "fault_raised");
+                tracing::error!(target: "crewlet_state::observe::faults", kind, "fault_raised");
                 tracing::warn!(target: "engine::lease", kind, "lease_give_back_abandoned");
                 tracing::warn!(target: "nats_server", "{kind}");
             }
-            tracing::info!(target: "crewlet::seats", "seat_claimed");
+            tracing::info!(target: "crewlet_agents::seats", "seat_claimed");
             tracing::error!("company_wrong");
         });
         let expected = json!({"fault_raised/disk": 2, "fault_raised/no_quorum": 1, "lease_give_back_abandoned": 3, "nats_server": 3});

@@ -1,10 +1,10 @@
 //! Counts the requests and bytes of real nodes in each phase of a run, by bucket and kind.
 //!
-//! The generator's own connection counts apart. Uses [`engine::jetstream::Traffic`]. Tests: `loadgen/tests/scenarios/size.rs`.
+//! The generator's own connection counts apart. Uses [`engine::jetstream::BucketTraffic`]. Tests: `loadgen/tests/scenarios/size.rs`.
 
 use std::collections::BTreeMap;
 
-use engine::Coordination;
+use engine::jetstream::Jetstream;
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -40,7 +40,7 @@ pub(crate) struct Traffic(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    connections: Vec<(Source, Coordination)>,
+    connections: Vec<(Source, Jetstream)>,
     /// The sums of the connections that are no longer watched.
     ended: Sums,
     /// The sums at the start of each phase.
@@ -64,7 +64,7 @@ impl State {
 impl Traffic {
     /// Counts these connections in place of the earlier ones. What they have exchanged so far counts for the current phase.
     #[cfg(feature = "rollout")]
-    pub(crate) fn watch(&self, connections: Vec<(Source, Coordination)>) {
+    pub(crate) fn watch(&self, connections: Vec<(Source, Jetstream)>) {
         let mut state = self.0.lock();
         state.ended = state.sums();
         state.connections = connections;

@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use coordproto::record::outcome::{CallResult, End, Outcome};
+use nodeproto::record::outcome::{CallResult, End, Outcome};
 
 use super::account::{Account, Check};
 use crate::nodes::tool::Entry;

@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::record::outcome::Outcome as Ended;
 use crewlet::client::Client;
 use engine::env::{Env, Instant};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::{SignedDuration, Timestamp};
+use nodeproto::record::outcome::Outcome as Ended;
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 use testbed::provider::Provider;

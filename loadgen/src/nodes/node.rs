@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 use std::{fs, io};
 
-use coordproto::record::outcome::Outcome;
-use crewlet::api::messages::{Accepted, Message};
 use crewlet::client::{CallError, Client};
+use nodeproto::api::messages::{Accepted, Message};
+use nodeproto::record::outcome::Outcome;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use testbed::node::{CREWLET, Node, REQUEST_TIMEOUT, program};

@@ -5,7 +5,7 @@
 use std::io;
 use std::path::Path;
 
-use coordproto::terminal;
+use nodeproto::terminal;
 use quick_xml::Writer;
 use quick_xml::events::{BytesDecl, BytesText, Event};
 use serde_json::Value;

@@ -5,7 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use coordproto::terminal::line;
+use nodeproto::terminal::line;
 use serde_json::{Value, json};
 
 use crate::results::compare::Comparison;

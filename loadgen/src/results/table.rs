@@ -10,7 +10,7 @@ use std::io::IsTerminal;
 
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, ColumnConstraint, Table, Width};
-use coordproto::terminal;
+use nodeproto::terminal;
 
 use crate::measure::histogram::{Percentile, Percentiles};
 use crate::measure::sampler::Usage;
@@ -19,7 +19,6 @@ use crate::results::slo;
 use crate::results::trend::Finding;
 use crate::support::console::may_colour;
 use crate::support::units::{bytes, count, per_second, percent, plural, time};
-
 pub(crate) use summary::summary;
 
 /// The largest share of the machine that other work may take.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::builder::{EnumValueParser, TypedValueParser};
 use clap::{Args, ValueEnum};
 use coordproto::listing::KEYS_MAX;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -173,7 +173,7 @@ impl Scenario for Floor {
         Floor { run, args, took: Mutex::default() }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let testbed = Testbed::open(&self.run, &target.access, first, self.args.keys).await?;
         self.run.recorder.measure_from(self.run.env.now());
         tokio::select! {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use clap::Args;
 use crewlet::control::Control;
 use engine::Coordination;
-use engine::jetstream::Meter;
-use engine::store::nats::Nats;
+use engine::jetstream::CostMeter;
+use engine::store::nats::NatsStore;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -71,7 +71,7 @@ impl Idle {
         let Run { env, recorder, .. } = &*self.run;
         let now = env.now();
         let started = recorder.op("list").arrival(now).start(now);
-        let (listed, cost) = Meter::measure(tokens(fleet)).await;
+        let (listed, cost) = CostMeter::measure(tokens(fleet)).await;
         let outcome = if listed.is_ok() { Outcome::Ok } else { Outcome::Unknown };
         started.finish(outcome, env.now(), cost.requests);
         listed.inspect_err(|error| tracing::debug!(%error, "seats_unknown"))
@@ -157,7 +157,7 @@ impl Scenario for Idle {
         Idle { run, args, brought_up: Mutex::default() }
     }
 
-    async fn work(&self, target: &Target, _: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, _: &NatsStore) -> Result<(), Unavailable> {
         self.run.enter("bring_up");
         // This connection creates the buckets.
         let fleet = engine::connect_to(target.access.clone()).node("loadgen").lease_ttl(LEASE_TTL);

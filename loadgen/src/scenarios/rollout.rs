@@ -9,20 +9,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use coordproto::presence::Presence;
-use crewlet::control::stage::{Part, Stage, Step};
 use crewlet::control::{self, ActivateError, Control, Dependencies};
-use crewlet::local::Local;
-use crewlet::runtime::{Applied, Runtime};
-use crewlet::seal::Keyring;
+use crewlet_state::applied::{Applied, Runtime};
+use crewlet_state::database::Database;
+use crewlet_state::fleet_store::{FleetStore, NodeStore};
+use crewlet_state::seal::Keyring;
+use crewlet_state::stage::{Part, Stage, Step};
 use engine::env::Instant;
-use engine::jetstream::Meter;
-use engine::slots::config::Target as Activated;
-use engine::store::nats::Nats;
+use engine::jetstream::CostMeter;
+use engine::slots::config::ActiveRevision;
+use engine::store::nats::NatsStore;
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination, Lease, coordination};
+use engine::{Acquire, Lease, coordination};
 use futures_util::future::join_all;
 use jiff::Timestamp;
+use nodeproto::presence::Presence;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::sync::watch;
@@ -88,7 +89,7 @@ struct Node {
     control: Control,
     applies: watch::Receiver<Applies>,
     _running: Task<()>,
-    _presence: Lease,
+    _presence: Lease<NodeStore>,
 }
 
 pub(crate) struct Rollout {
@@ -104,22 +105,23 @@ fn wrong(run: &Run, what: &str) {
 }
 
 impl Rollout {
-    async fn node(&self, dir: &Path, number: usize, store: Nats) -> Result<Node, Unavailable> {
+    async fn node(&self, dir: &Path, number: usize, store: NatsStore) -> Result<Node, Unavailable> {
         let run = &self.run;
         let id = format!("n{number:03}");
         let node = Some(id.clone());
         let lease_ttl = Duration::from_secs(45);
-        let options = coordination::Options { node, prefix: run.prefix.clone(), replicas: run.replicas, lease_ttl };
-        let store = Box::pin(Coordination::open(run.env.clone(), &store, options)).await?;
+        let options =
+            coordination::CoordinationOptions { node, prefix: run.prefix.clone(), replicas: run.replicas, lease_ttl };
+        let store = Box::pin(FleetStore::open(run.env.clone(), &store, options)).await?;
         let Acquire::Held(presence) = store.announce(Presence::default().meta()).await? else {
             unreachable!("the buckets of this run are new");
         };
-        let local = Local::open(&dir.join(&id), run.env.clone()).await;
+        let local = Database::open(&dir.join(&id), run.env.clone()).await;
         let local = local.map_err(|error| Unavailable::Database(error.to_string()))?;
         let keyring = Keyring::default();
         let runtime = Runtime::default();
-        let plane = store.into();
-        let deps = Dependencies { env: run.env.clone(), plane, local, keyring, runtime };
+        let fleet_store = store.into();
+        let deps = Dependencies { env: run.env.clone(), fleet_store, local, keyring, runtime };
         let (noted, applies) = watch::channel(Applies::new());
         let parts: Vec<Box<dyn Part>> = vec![Box::new(Witness { run: run.clone(), applies: noted })];
         let options = control::Options { nudges: !self.args.no_nudges, parts, ..control::Options::new(&*id) };
@@ -142,7 +144,7 @@ impl Rollout {
         let control = &nodes[number % nodes.len()].control;
         let change = in_process::change(json!({"name": format!("revision {number}"), "roles": {"ada": {}, "bob": {}}}));
         let started = recorder.op("activate").arrival(due).start(env.now());
-        let (activated, cost) = Meter::measure(Box::pin(control.activate(change))).await;
+        let (activated, cost) = CostMeter::measure(Box::pin(control.activate(change))).await;
         let outcome = match &activated {
             Ok(_) => Outcome::Ok,
             Err(ActivateError::Unknown(_)) => Outcome::Unknown,
@@ -153,7 +155,7 @@ impl Rollout {
             tracing::error!(%error, "revision_not_activated");
             return Vec::new();
         }
-        let Activated { epoch, activated_at, .. } = control.target().expect("this node has moved the pointer");
+        let ActiveRevision { epoch, activated_at, .. } = control.target().expect("this node has moved the pointer");
         let moved = self.began.0 + activated_at.duration_since(self.began.1).try_into().unwrap_or_default();
         let follow = |node: &Node| {
             let started = recorder.op("converge").arrival(moved).start(moved);
@@ -230,7 +232,7 @@ impl Scenario for Rollout {
         Rollout { began: (run.env.now(), run.env.wall()), run, args }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let dir = tempfile::tempdir().map_err(|error| Unavailable::Database(error.to_string()))?;
         let open = async |number, store| self.node(dir.path(), number, store).await;
         let nodes = target.connect(self.args.nodes, first, open).await?;

@@ -1,12 +1,12 @@
 //! Output on the console. Progress and messages go to stderr, so that stdout contains only the results.
 //!
-//! Every text passes [`coordproto::terminal`] here. Tests: in this file, and `loadgen/tests/scenarios/input.rs`.
+//! Every text passes [`nodeproto::terminal`] here. Tests: in this file, and `loadgen/tests/scenarios/input.rs`.
 
 use std::fmt::Display;
 use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use coordproto::terminal;
+use nodeproto::terminal;
 
 use crate::support::exit::Exit;
 

@@ -5,14 +5,20 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use coordproto::record::chain::{Chain, MessageId};
 use coordproto::record::channel::Channel;
-use coordproto::record::history::{Exchange, History};
-use coordproto::record::outcome::{End, Outcome};
+use coordproto::record::ledger;
+use coordproto::slot::{CHANNELS, HISTORIES, LEDGER};
 use coordproto::window::{Windows, Zone};
 use engine::env::Env;
+use engine::slots::buckets::Buckets;
+use engine::slots::table::Table;
+use engine::store::Store;
+use engine::store::create::create;
 use engine::{Acquire, Coordination, Error};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use nodeproto::record::chain::{Chain, MessageId};
+use nodeproto::record::history::{Exchange, History};
+use nodeproto::record::outcome::{End, Outcome};
 use serde::{Deserialize, Serialize};
 
 const CONCURRENT_WRITES: usize = 256;
@@ -71,7 +77,7 @@ impl PastWork {
     }
 
     /// Writes the records, with names from `aged0` on. A second call writes the same names.
-    pub async fn write(&self, env: &Env, store: &Coordination) -> Result<Retained, Error> {
+    pub async fn write<S: Store>(&self, env: &Env, store: &Coordination<Buckets<S>>) -> Result<Retained, Error> {
         let retained = self.retained();
         let at = env.wall();
         let seat = |number: u64| format!("s{}", number % self.seats);
@@ -79,7 +85,14 @@ impl PastWork {
         outcome.reply = Some("x".repeat(REPLY_BYTES));
         outcome.tokens = Some(1000);
         outcome.rounds = Some(1);
-        let conclude = async |seat: &str, id: &str| Ok(store.ledger().conclude(seat, id, &outcome).await.map(drop)?);
+        // The node's own slots would make every user of the testbed compile the node's database.
+        let ledger = store.buckets().of(&LEDGER).open().await?;
+        let chains = Table::<S, Chain>::on(store.buckets().of(&CHANNELS).clone());
+        let histories = Table::<S, History>::on(store.buckets().of(&HISTORIES).clone());
+        let outcome = serde_json::to_vec(&outcome).expect("it has a JSON form");
+        let conclude = async |seat: &str, id: &str| {
+            Ok(create(ledger, &ledger::key(seat, id)?, outcome.clone().into()).await.map(drop)?)
+        };
         each(retained.messages, async |number| conclude(&seat(number), &format!("aged{number}")).await).await?;
         let ask = async |number| {
             let asker = seat(number);
@@ -90,8 +103,7 @@ impl PastWork {
             chain.add("call", &asker, None, at).expect("a new chain has room");
             let channel =
                 Channel { messages: 2, closed_at: Some(at), ..Channel::open(&id.to_string(), &asker, &asked, at) };
-            let _created =
-                (store.channels().chains().upsert(&chain, 0).await?, store.channels().create(&channel).await?);
+            let _created = (chains.upsert(&chain, 0).await?, store.channels().create(&channel).await?);
             conclude(&asked, &channel.id).await?;
             conclude(&asker, &id.answer().to_string()).await
         };
@@ -99,7 +111,7 @@ impl PastWork {
         let converse = async |number| {
             let mut record = History::new(&seat(number), Some(&format!("aged{number}").parse()?));
             record.exchanges.push(Exchange { at, asked: "a question".to_owned(), replied: "x".repeat(REPLY_BYTES) });
-            Ok(store.histories().create(&record).await.map(drop)?)
+            Ok(histories.create(&record).await.map(drop)?)
         };
         each(self.conversations, converse).await?;
         let windows = Windows::at(at, &Zone::parse("zone", "UTC")?)?;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-use engine::broker::{Lookup, resolve};
+use engine::broker::{BinaryLookup, resolve};
 use engine::env::Env;
 use serde_json::{Map, Value, json};
 
@@ -205,7 +205,7 @@ impl Fleet {
 /// Other brokers dial the address that a node advertises. The file of a node that is no member has no key for it, so a script
 /// gives its broker the address of the relay.
 async fn write_broker_script(home: &Path, public: SocketAddr) -> io::Result<()> {
-    let binary = resolve(&Lookup::system(), &Env::system()).await.map_err(io::Error::other)?.path;
+    let binary = resolve(&BinaryLookup::system(), &Env::system()).await.map_err(io::Error::other)?.path;
     let binary = binary.to_string_lossy().replace('\'', r"'\''");
     let script = format!("#!/bin/sh\nexec '{binary}' --cluster_advertise {public} \"$@\"\n");
     fs::create_dir_all(home)?;

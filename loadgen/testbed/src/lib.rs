@@ -1,7 +1,9 @@
 //! Fleets of real nodes on one machine, for the load generator and all process tests. `loadgen/testbed/README.md` is the guide.
 //!
 //! A node is a process of any build, so this package does not depend on the node's library.
-#![expect(missing_docs, clippy::missing_errors_doc, reason = "only this repository uses the package")]
+
+// It serves this repository's programs and tests, and has no promised API.
+#![cfg_attr(not(internal_docs), doc(hidden))]
 
 pub mod aged;
 pub mod alarm;

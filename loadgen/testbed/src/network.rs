@@ -113,7 +113,7 @@ impl Network {
         Ok(Probe { env: self.shared.env.clone(), near, far: listener.accept().await?.0 })
     }
 
-    /// The setting that connects the members of an [`engine::broker::Cluster`] through this network. Clients bypass it.
+    /// The setting that connects the members of an [`engine::broker::EmbeddedCluster`] through this network. Clients bypass it.
     pub fn routes(&self) -> Routes {
         let network = self.clone();
         Routes::Through(Arc::new(move |Route { from, to, address }| {

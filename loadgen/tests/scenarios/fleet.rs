@@ -3,11 +3,11 @@
 use std::process::Command;
 use std::time::Duration;
 
-use coordproto::api::requests::Storage;
-use engine::broker::{Cluster, Settings};
+use coordproto::jetstream::requests::StorageType;
+use engine::broker::{ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
-use engine::jetstream::{Jetstream, Options};
-use engine::store::nats::Nats;
+use engine::jetstream::{ConnectionOptions, Jetstream};
+use engine::store::nats::NatsStore;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -260,7 +260,7 @@ fn a_store_that_is_not_there_ends_it_with_4() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_nats_that_runs_already_is_used_and_left_as_it_was_found() {
     let env = Env::system();
-    let cluster = Cluster::start(Settings::new(1), env.clone()).await.unwrap();
+    let cluster = EmbeddedCluster::start(ClusterOptions::new(1), env.clone()).await.unwrap();
     let access = cluster.access();
     let fleet = SMALL.replace("--brokers 1", "");
     let args = format!("{fleet} --duration 3s --url {}", access.exposed());
@@ -280,8 +280,9 @@ async fn a_nats_that_runs_already_is_used_and_left_as_it_was_found() {
     }
 
     let base = access.connect_options().await.unwrap();
-    let jetstream = Box::pin(Jetstream::connect(env, access.urls(), base, Options::named("look"))).await.unwrap();
-    let store = Nats::new(jetstream, Storage::File);
+    let jetstream =
+        Box::pin(Jetstream::connect(env, access.urls(), base, ConnectionOptions::named("look"))).await.unwrap();
+    let store = NatsStore::new(jetstream, StorageType::File);
     for slot in coordproto::slot::SLOTS {
         let bucket = format!("loadgen_{}_{}", report["run_id"].as_str().unwrap(), slot.name);
         assert!(!store.delete(&bucket).await.unwrap(), "{bucket} was left behind");

@@ -1,7 +1,7 @@
 //! `loadgen soak`, tested through the binary: it watches every series, detects intentional leaks, and fails when it has too
 //! little data.
 
-use engine::broker::{Cluster, Settings};
+use engine::broker::{ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -97,7 +97,7 @@ fn a_small_fleet_leaks_no_file_task_consumer_subscription_or_message() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn soak_with_a_url_finds_a_leak_in_the_brokers_and_says_what_it_cannot_see() {
-    let cluster = Cluster::start(Settings::new(1), Env::system()).await.unwrap();
+    let cluster = EmbeddedCluster::start(ClusterOptions::new(1), Env::system()).await.unwrap();
     let load = "--seats 30 --nodes 3 --heartbeat 1s --warmup 2s --duration 50s --leak consumer";
     let args = format!("{load} --url {}", cluster.access().exposed());
     let ended = engine::tasks::blocking(move || Running::scenario("soak", &args).end()).await;

@@ -209,7 +209,7 @@ fn company_has_the_fields_of_its_json_schema(openapi: &Value) {
         let added = |fact: &String| fact.contains("_summary") || fact.ends_with("scheme is string");
         all.filter(|fact| !added(fact)).collect::<BTreeSet<String>>()
     };
-    let served = coordproto::company::schema();
+    let served = nodeproto::company::schema();
     assert_eq!(facts(openapi, &openapi["components"]["schemas"]["Company"]), facts(&served, &served));
 }
 

@@ -6,7 +6,7 @@ use crate::schema::Schema;
 use crate::{Facts, tree};
 
 pub(crate) fn facts() -> Facts {
-    let company = coordproto::company::schema();
+    let company = nodeproto::company::schema();
     let mut facts = Facts::from_iter(node_file());
     facts.extend(Schema { scope: "company", root: &company, is_input: true }.facts("", &company));
 

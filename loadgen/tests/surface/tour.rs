@@ -2,15 +2,15 @@
 //!
 //! Each reply must fit the OpenAPI description. A new route needs a call here, and the test says so.
 
-use coordproto::company::Preview;
-use coordproto::fault::Fault;
-use coordproto::posture::Decision;
-use coordproto::record::change::FleetChange;
-use coordproto::record::delivery::{DeadLetter, Full};
-use coordproto::record::outcome::ToolCall;
-use coordproto::wait::{Group, SeatWork};
-use crewlet::api::fleet::BrakedView;
-use crewlet::api::secrets::NotResealed;
+use nodeproto::api::fleet::BrakedView;
+use nodeproto::api::secrets::NotResealed;
+use nodeproto::company::Preview;
+use nodeproto::fault::Fault;
+use nodeproto::posture::Decision;
+use nodeproto::record::change::FleetChange;
+use nodeproto::record::delivery::{DeadLetter, Full};
+use nodeproto::record::outcome::ToolCall;
+use nodeproto::wait::{Group, SeatWork};
 use regex::Regex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -165,8 +165,8 @@ impl Guide {
     async fn back_up(&mut self) {
         self.call("GET /backup/secrets", Null, 200).await;
         self.call("POST /backup-keys", json!([]), 200).await;
-        self.call("PUT /backup-record", json!(coordproto::backup::Manifest::default()), 400).await;
-        self.call("PUT /restore/7", json!(coordproto::backup::Manifest::default()), 400).await;
+        self.call("PUT /backup-record", json!(nodeproto::backup::Manifest::default()), 400).await;
+        self.call("PUT /restore/7", json!(nodeproto::backup::Manifest::default()), 400).await;
         self.call("PUT /restore/7/secrets/0", Null, 400).await;
         self.call("POST /restore/7/finish", Null, 400).await;
     }
@@ -288,9 +288,9 @@ impl Guide {
         let fault = json!({"kind": "disk", "subject": "n1", "detail": "a", "since": at});
         self.rewrite::<Fault>("GET /health", "faults[]", &fault);
         let missing = json!({"role": "workers", "detail": "a"});
-        self.rewrite::<coordproto::presence::MissingRole>("GET /query/fleet", "missing_roles[]", &missing);
+        self.rewrite::<nodeproto::presence::MissingRole>("GET /query/fleet", "missing_roles[]", &missing);
         let run = json!({"seat": "a", "schedule": "b", "delivery": "c", "due_at": at, "fired_at": at, "node": "n1"});
-        self.rewrite::<coordproto::runs::Run>("GET /query/scheduled-runs", "runs[]", &run);
+        self.rewrite::<nodeproto::runs::Run>("GET /query/scheduled-runs", "runs[]", &run);
         let call = json!({"id": "a", "tool": "b", "result": "ok"});
         self.rewrite::<ToolCall>("GET /seats/a/messages/m", "outcome.calls[]", &call);
         self.rewrite::<NotResealed>("POST /rekey", "left[]", &json!({"what": "a", "why": "b"}));

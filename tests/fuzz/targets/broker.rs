@@ -2,9 +2,9 @@
 
 #![no_main]
 
-#[path = "../../../coordproto/tests/parsers/checks/broker.rs"]
+#[path = "../../../engine/node/proto/tests/parsers/checks/broker.rs"]
 mod broker;
-#[path = "../../../coordproto/tests/parsers/checks/json.rs"]
+#[path = "../../../engine/node/proto/tests/parsers/checks/json.rs"]
 mod json;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| broker::check(bytes));

@@ -3,6 +3,8 @@
 #![no_main]
 #![allow(dead_code, unused_imports)]
 
+extern crate self as crewlet_state;
+
 #[path = "../../../engine/node/src/control/document/tests/any_text.rs"]
 mod any_text;
 

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../coordproto/tests/parsers/checks/input.rs"]
+#[path = "../../../engine/node/proto/tests/parsers/checks/input.rs"]
 mod input;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| input::check(bytes));

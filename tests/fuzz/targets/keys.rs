@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../coordproto/tests/parsers/checks/keys.rs"]
+#[path = "../../../engine/node/proto/tests/parsers/checks/keys.rs"]
 mod keys;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| keys::check(bytes));

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../coordproto/tests/parsers/checks/provider.rs"]
+#[path = "../../../engine/node/proto/tests/parsers/checks/provider.rs"]
 mod provider;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| provider::check(bytes));

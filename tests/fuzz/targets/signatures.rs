@@ -1,17 +1,19 @@
 //! Gives libFuzzer's inputs to the check of webhooks.
 //!
 //! The node's parsers are private, and the node takes long to build. So this file includes their sources, and stands in for the
-//! three types that they use beside `coordproto`.
+//! three types that they use beside `coordproto` and `nodeproto`.
 
 #![no_main]
 #![allow(dead_code)]
 
+extern crate self as crewlet_state;
+
 use std::sync::LazyLock;
 
 use inbox::intake::any_request;
-use runtime::{Applied, Values};
+use applied::{Applied, Values};
 
-#[path = "../../../engine/node/src/inbox"]
+#[path = "../../../engine/node/agents/src/inbox"]
 mod inbox {
     mod signature;
 
@@ -25,7 +27,7 @@ mod inbox {
 
         #[derive(Debug, thiserror::Error)]
         #[error("refused")]
-        enum Refusal {
+        enum IntakeRefusal {
             Header(String),
             Signature(String),
             Body(#[from] body::BadBody),
@@ -33,8 +35,8 @@ mod inbox {
     }
 }
 
-mod runtime {
-    use coordproto::company::{Company, Template, Unset};
+mod applied {
+    use nodeproto::company::{Company, Template, Unset};
 
     pub(crate) struct Applied {
         pub(crate) company: Company,

@@ -2,7 +2,7 @@
 
 #![no_main]
 
-#[path = "../../../coordproto/tests/parsers/checks/templates.rs"]
+#[path = "../../../engine/node/proto/tests/parsers/checks/templates.rs"]
 mod templates;
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| templates::check(bytes));

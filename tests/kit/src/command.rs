@@ -31,3 +31,20 @@ pub fn built(name: &str) -> PathBuf {
     // A test is at `PROFILE/build/PACKAGE/HASH/out/NAME`.
     std::env::current_exe().unwrap().ancestors().nth(5).unwrap().join(name)
 }
+
+/// Writes an executable script from another process. If this process had it open while another test forks, it could not be
+/// run.
+pub fn script(dir: &Path, name: &str, body: &str) -> PathBuf {
+    let path = dir.join(name);
+    let mut writer = std::process::Command::new("/bin/sh")
+        .args(["-c", "cat >\"$0\" && chmod 755 \"$0\""])
+        .arg(&path)
+        .stdin(Stdio::piped())
+        .spawn()
+        .expect("a shell");
+    let mut input = writer.stdin.take().expect("a pipe");
+    std::io::Write::write_all(&mut input, format!("#!/bin/sh\n{body}\n").as_bytes()).expect("the script is written");
+    drop(input);
+    assert!(writer.wait().expect("the shell ends").success());
+    path
+}

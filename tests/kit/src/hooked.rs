@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{FullScan, Head, Index, StreamState, Tail, Version};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{FullScan, KeyIndex, KeyVersion, StreamHead, StreamState, StreamTail};
 use coordproto::record::token_base::TermState;
 use engine::env::{Env, Instant};
 use engine::store::{
-    Bucket, BucketSpec, Condition, Copy, Delivery, KeyScan, Last, Notes, OpenError, Sent, Store, Values, Write,
+    BatchRead, Bucket, BucketNotes, BucketSpec, KeyScan, NewestVersion, OpenError, ScanValues, ScannedRecord,
+    SendReply, Store, WriteCondition, WriteContent,
 };
 
 /// Each method is named after a request of [`Bucket`], and changes nothing by default.
@@ -20,27 +21,27 @@ pub trait Hooks: Send + Sync + 'static {
     /// The result lives as long as a request runs. A write has only the hook `send`.
     fn call(&self) -> impl Send {}
 
-    fn last(&self, _bucket: &str, _key: &Key, last: Option<Last>) -> Option<Last> {
+    fn last(&self, _bucket: &str, _key: &Key, last: Option<NewestVersion>) -> Option<NewestVersion> {
         last
     }
 
-    fn index(&self, _bucket: &str, index: Index) -> Index {
+    fn index(&self, _bucket: &str, index: KeyIndex) -> KeyIndex {
         index
     }
 
-    fn copy(&self, _bucket: &str, _entries: &mut Vec<(Key, Version)>) {}
+    fn read_batch(&self, _bucket: &str, _entries: &mut Vec<(Key, KeyVersion)>) {}
 
-    fn drain(&self, scan: FullScan) -> FullScan {
+    fn scan_all(&self, scan: FullScan) -> FullScan {
         scan
     }
 
     /// Also for `page_after`.
-    fn tail(&self, tail: Tail) -> Tail {
+    fn tail(&self, tail: StreamTail) -> StreamTail {
         tail
     }
 
     /// Whether a scan skips this record.
-    fn skips(&self, _delivery: &Delivery) -> bool {
+    fn skips(&self, _delivery: &ScannedRecord) -> bool {
         false
     }
 
@@ -52,10 +53,10 @@ pub trait Hooks: Send + Sync + 'static {
         &self,
         below: &impl Bucket,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> impl Future<Output = Result<Sent, Error>> + Send {
+    ) -> impl Future<Output = Result<SendReply, Error>> + Send {
         below.send(key, write, condition, by)
     }
 }
@@ -113,7 +114,7 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         self.below.deadline()
     }
 
-    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<Last>, Unknown> {
+    async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
         let _call = self.hooks.call();
         Ok(self.hooks.last(self.name(), key, self.below.last(key, at_least, by).await?))
     }
@@ -126,7 +127,13 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         self.below.revision(key, by).await
     }
 
-    async fn send(&self, key: &Key, write: Write, condition: Option<Condition>, by: Instant) -> Result<Sent, Error> {
+    async fn send(
+        &self,
+        key: &Key,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
+        by: Instant,
+    ) -> Result<SendReply, Error> {
         self.hooks.send(&self.below, key, write, condition, by).await
     }
 
@@ -135,14 +142,14 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         self.below.purge(key, through).await
     }
 
-    async fn index(&self, filter: &Filter, by: Instant) -> Result<Index, Unknown> {
+    async fn index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         let _call = self.hooks.call();
         Ok(self.hooks.index(self.name(), self.below.index(filter, by).await?))
     }
 
-    async fn pass(&self, filter: &Filter, values: Values, by: Instant) -> Result<Self::KeyScan, Unknown> {
+    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<Self::KeyScan, Unknown> {
         let _call = self.hooks.call();
-        Ok(Hooked { below: self.below.pass(filter, values, by).await?, hooks: self.hooks.clone() })
+        Ok(Hooked { below: self.below.scan_keys(filter, values, by).await?, hooks: self.hooks.clone() })
     }
 
     async fn scan_after(&self, after: u64, by: Instant) -> Result<Self::KeyScan, Unknown> {
@@ -150,23 +157,23 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         Ok(Hooked { below: self.below.scan_after(after, by).await?, hooks: self.hooks.clone() })
     }
 
-    async fn copy(&self, names: &[&str], by: Instant) -> Result<Copy, Unknown> {
+    async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         let _call = self.hooks.call();
-        let mut copy = self.below.copy(names, by).await?;
-        if let Copy::Whole(held) = &mut copy {
-            self.hooks.copy(self.name(), &mut held.entries);
+        let mut copy = self.below.read_batch(names, by).await?;
+        if let BatchRead::Whole(held) = &mut copy {
+            self.hooks.read_batch(self.name(), &mut held.entries);
         }
         Ok(copy)
     }
 
-    async fn drain(&self, by: Instant) -> Result<FullScan, Unknown> {
+    async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
         let _call = self.hooks.call();
-        Ok(self.hooks.drain(self.below.drain(by).await?))
+        Ok(self.hooks.scan_all(self.below.scan_all(by).await?))
     }
 
-    async fn standing(&self, by: Instant) -> Result<StreamState, Unknown> {
+    async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
         let _call = self.hooks.call();
-        self.below.standing(by).await
+        self.below.stream_state(by).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
@@ -178,17 +185,17 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         !H::LIES && self.below.reads_by_sequence()
     }
 
-    async fn head(&self, by: Instant) -> Result<Option<Head>, Unknown> {
+    async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
         let _call = self.hooks.call();
         if H::LIES { Ok(None) } else { self.below.head(by).await }
     }
 
-    async fn tail(&self, filter: &Filter, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         let _call = self.hooks.call();
         Ok(self.hooks.tail(self.below.tail(filter, after, most, by).await?))
     }
 
-    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<Tail, Unknown> {
+    async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         let _call = self.hooks.call();
         Ok(self.hooks.tail(self.below.page_after(after, most, by).await?))
     }
@@ -197,7 +204,7 @@ impl<B: Bucket, H: Hooks> Bucket for Hooked<B, H> {
         self.below.may_be_lost(revision)
     }
 
-    fn notes(&self) -> &Notes {
+    fn notes(&self) -> &BucketNotes {
         self.below.notes()
     }
 }
@@ -207,7 +214,7 @@ impl<S: KeyScan, H: Hooks> KeyScan for Hooked<S, H> {
         self.below.to_deliver()
     }
 
-    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+    async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
         loop {
             let delivery = self.below.next(by).await?;
             if !self.hooks.skips(&delivery) {

@@ -1,7 +1,6 @@
 //! What the tests of all packages share. It does not depend on the node, so the node's unit tests can use it too.
 #![expect(missing_docs, reason = "only this repository's tests use the package")]
 
-mod any_store;
 mod command;
 mod fleet;
 mod hooked;
@@ -11,8 +10,7 @@ mod pki;
 pub mod provider;
 mod wait;
 
-pub use self::any_store::{AnyBucket, AnyScan, AnyStore};
-pub use self::command::{built, run, text};
+pub use self::command::{built, run, script, text};
 pub use self::fleet::{Fleet, ROUTED, TOKEN};
 pub use self::hooked::{Hooked, Hooks};
 pub use self::listener::stop_listening;

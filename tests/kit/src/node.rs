@@ -51,7 +51,7 @@ impl Node {
     /// Starts a node through `command`, apart from the user's own files and variables.
     pub fn launch(mut command: Command, mut process: testbed::Node, variables: &[(&str, &str)]) -> Node {
         // The download of the broker is shared with the other tests.
-        let cache = engine::broker::Lookup::system().cache.unwrap();
+        let cache = engine::broker::BinaryLookup::system().cache.unwrap();
         command.env_remove("RUST_LOG").env("HOME", &process.home).env("XDG_CACHE_HOME", cache);
         command.env_remove("XDG_DATA_HOME").env_remove("CREWLET_NODE_ID").envs(variables.iter().copied());
         process.start_as(&mut command).unwrap();

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use coordproto::record::seat_pause::SeatPause;
 use engine::slots::pauses::SeatPauses;
-use engine::slots::table::Create;
+use engine::slots::table::CreateAnswer;
 use engine::store::Store;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::follow::WatchEvent;
 
 use crate::Fixture;
@@ -17,12 +17,12 @@ const PATIENCE: Duration = Duration::from_secs(30);
 async fn pause<S: Store>(pauses: &SeatPauses<S>, handle: &str) {
     let (handle, by, why) = (handle.to_owned(), "ada".to_owned(), String::new());
     let pause = SeatPause { handle, by, why, at: jiff::Timestamp::UNIX_EPOCH, turn_stopped: false };
-    assert!(matches!(pauses.create(&pause).await, Ok(Create::Created(_))));
+    assert!(matches!(pauses.create(&pause).await, Ok(CreateAnswer::Created(_))));
 }
 
 /// One pause, in a store whose cut-off leader is from before it.
-async fn paused_since<S: Store>(t: &Fixture<S>) -> (Faulty<S>, SeatPauses<Faulty<S>>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+async fn paused_since<S: Store>(t: &Fixture<S>) -> (FaultyStore<S>, SeatPauses<FaultyStore<S>>) {
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let pauses = SeatPauses::open(&faulty, &t.settings()).await.unwrap();
     assert_eq!(pauses.list().await.unwrap(), []);
     pause(&pauses, "alpha").await;
@@ -30,13 +30,13 @@ async fn paused_since<S: Store>(t: &Fixture<S>) -> (Faulty<S>, SeatPauses<Faulty
 }
 
 /// The cut-off leader serves every scan, and this many indexes.
-fn cut_off<S: Store>(faulty: &Faulty<S>, mut indexes: usize) {
+fn cut_off<S: Store>(faulty: &FaultyStore<S>, mut indexes: usize) {
     faulty.choose(move |call| match call.verb {
-        Verb::Index if indexes > 0 => {
+        BucketVerb::Index if indexes > 0 => {
             indexes -= 1;
             Fault::Stale
         }
-        Verb::KeyScan => Fault::Split(0),
+        BucketVerb::KeyScan => Fault::Split(0),
         _ => Fault::None,
     });
 }

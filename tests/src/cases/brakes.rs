@@ -1,13 +1,13 @@
 //! The crash brake: which seats ended the processes that worked them.
 
-use coordproto::record::brake::{AtWork, Brake, Ended};
 use coordproto::slot::CHANGES;
+use crewlet_state::slots::brakes::{Brakes, Crashes};
 use engine::safe_default::OrSafeDefault;
-use engine::slots::brakes::{Brakes, Crashes};
-use engine::slots::table::{Change, Row};
+use engine::slots::table::{ChangeAnswer, Row};
 use engine::store::Store;
 use engine::store::faulty::Fault;
 use jiff::Timestamp;
+use nodeproto::record::brake::{AtWork, Brake, Ended};
 
 use crate::Fixture;
 use crate::rows::{bucket, faulty, may_land, refused, settled, stored, undecodable};
@@ -39,7 +39,7 @@ pub async fn process_that_ended_is_counted_once<S: Store>(t: Fixture<S>) {
 
     let mut brake = crashes.brake("ada").record;
     brake.add(Ended { process: "n1:a".to_owned(), at: Timestamp::UNIX_EPOCH });
-    let Change::Applied(revision) = n2.set(&brake, 0).await.unwrap() else { panic!("it is the first") };
+    let ChangeAnswer::Applied(revision) = n2.set(&brake, 0).await.unwrap() else { panic!("it is the first") };
     let crashes = n1.crashes().await.unwrap();
     assert_eq!(
         [unjudged(&crashes, "ada", "n3:c"), unjudged(&crashes, "bob", "n3:c")],
@@ -47,7 +47,7 @@ pub async fn process_that_ended_is_counted_once<S: Store>(t: Fixture<S>) {
     );
 
     let current = Row { record: brake, revision };
-    assert_eq!(n1.set(&Brake::none("ada"), 0).await.unwrap(), Change::Conflict(current.clone()));
+    assert_eq!(n1.set(&Brake::none("ada"), 0).await.unwrap(), ChangeAnswer::Conflict(current.clone()));
     assert_eq!((n1.get("ada").await.unwrap(), n1.list().await.unwrap()), (Some(current.clone()), vec![current]));
 }
 

@@ -6,15 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing};
 use coordproto::key::Key;
-use coordproto::record::budget::{BudgetRecord, Scope};
+use coordproto::record::budget::{BudgetRecord, BudgetScope};
 use coordproto::slot::BUDGETS;
-use coordproto::tally::{self, Ceilings, Usage, Verdict};
+use coordproto::tally::{self, Ceilings, ChargeVerdict, Usage};
 use coordproto::window::{Period, Windows, Zone};
 use engine::env::Env;
-use engine::slots::budgets::{Budgets, Caps, Charge, ChargeError, FailsClosed, Gate, Refused, Round};
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, FaultRates, Faulty, Verb};
-use engine::store::{Bucket, Expect, Put, Store, Write};
+use engine::slots::budgets::{Budgets, Caps, ChargeDecision, ChargeError, ChargeOutcome, FailsClosed, Refused, Round};
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketVerb, Fault, FaultRates, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent};
 use engine::tasks;
 use futures_util::future::{join, join_all};
 use jiff::Timestamp;
@@ -42,11 +42,11 @@ fn caps(org: &[(&str, u64)], seat: &[(&str, u64)]) -> Caps {
     Caps { org: ceilings(org), seat: ceilings(seat) }
 }
 
-fn seat(handle: &str) -> Scope {
-    Scope::Seat(handle.into())
+fn seat(handle: &str) -> BudgetScope {
+    BudgetScope::Seat(handle.into())
 }
 
-fn key(scope: &Scope) -> Key {
+fn key(scope: &BudgetScope) -> Key {
     scope.key().expect("a good handle")
 }
 
@@ -55,8 +55,8 @@ async fn budgets<S: Store>(t: &Fixture<S>) -> Budgets<S> {
 }
 
 /// Budgets over a store whose faults the test chooses later.
-async fn faulty<S: Store>(t: &Fixture<S>) -> (Faulty<S>, Budgets<Faulty<S>>) {
-    let store = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+async fn faulty<S: Store>(t: &Fixture<S>) -> (FaultyStore<S>, Budgets<FaultyStore<S>>) {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let budgets = Budgets::open(&store, &t.settings()).await.expect("the bucket opens");
     (store, budgets)
 }
@@ -66,18 +66,18 @@ async fn bucket<S: Store>(t: &Fixture<S>) -> S::Bucket {
     t.settings().open(&t.store, &BUDGETS).await.expect("the bucket opens")
 }
 
-async fn charged<S: Store>(b: &Budgets<S>, handle: &str, tokens: u64, caps: &Caps, now: &str) -> Charge {
+async fn charged<S: Store>(b: &Budgets<S>, handle: &str, tokens: u64, caps: &Caps, now: &str) -> ChargeOutcome {
     b.charge(handle, tokens, &windows(now), caps, at(now)).await.expect("a definite answer")
 }
 
 async fn counted<S: Store>(b: &Budgets<S>, handle: &str, tokens: u64) {
-    assert_eq!(charged(b, handle, tokens, &Caps::default(), NOON).await.gate, Gate::Admitted);
+    assert_eq!(charged(b, handle, tokens, &Caps::default(), NOON).await.gate, ChargeDecision::Admitted);
 }
 
-fn refusal(charge: Charge) -> Refused {
+fn refusal(charge: ChargeOutcome) -> Refused {
     match charge.gate {
-        Gate::Refused(refused) => refused,
-        Gate::Admitted => panic!("{charge:?}"),
+        ChargeDecision::Refused(refused) => refused,
+        ChargeDecision::Admitted => panic!("{charge:?}"),
     }
 }
 
@@ -99,11 +99,11 @@ async fn today<S: Store>(b: &Budgets<S>, handle: &str) -> (u64, u64) {
 pub async fn a_refused_charge_is_counted_on_both<S: Store>(t: Fixture<S>) {
     let b = budgets(&t).await;
     for (by, seat_of, cap) in
-        [(Scope::Org, "a", caps(&[("day", 100)], &[])), (seat("b"), "b", caps(&[], &[("day", 100)]))]
+        [(BudgetScope::Org, "a", caps(&[("day", 100)], &[])), (seat("b"), "b", caps(&[], &[("day", 100)]))]
     {
         let before = today(&b, seat_of).await.0;
         // In the seat's round the company has already spent more than this ceiling, but has no ceiling itself.
-        assert_eq!(charged(&b, seat_of, 98, &cap, NOON).await.gate, Gate::Admitted);
+        assert_eq!(charged(&b, seat_of, 98, &cap, NOON).await.gate, ChargeDecision::Admitted);
         for (tokens, want, now) in [(3, 101, NOON), (1, 102, LATER)] {
             let charge = charged(&b, seat_of, tokens, &cap, now).await;
             let counters = charge.counters;
@@ -112,11 +112,11 @@ pub async fn a_refused_charge_is_counted_on_both<S: Store>(t: Fixture<S>) {
             assert_eq!(refused.refusal.window, windows(now)[Period::Day]);
             assert_eq!((spent(&counters.org), spent(&counters.seat)), ([before + want; 3], [want; 3]));
             assert_eq!(b.used(seat_of, &windows(now)).await.unwrap(), counters, "every later read says the same");
-            let stamped = if by == Scope::Org { counters.org } else { counters.seat };
+            let stamped = if by == BudgetScope::Org { counters.org } else { counters.seat };
             assert_eq!(stamps(&stamped), [Some(at(now)), None, None]);
         }
         let raised = charged(&b, seat_of, 1, &caps(&[], &[]), LATER).await;
-        assert_eq!(raised.gate, Gate::Admitted);
+        assert_eq!(raised.gate, ChargeDecision::Admitted);
         assert_eq!((stamps(&raised.counters.org), stamps(&raised.counters.seat)), ([None; 3], [None; 3]));
     }
     refusal(charged(&b, "a", 1, &caps(&[("day", 100)], &[]), LATER).await);
@@ -126,16 +126,16 @@ pub async fn a_refused_charge_is_counted_on_both<S: Store>(t: Fixture<S>) {
 
 /// A scope without a ceiling still counts. A ceiling of zero is invalid, and a charge of zero tokens is no charge.
 pub async fn what_has_no_ceiling_is_counted<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let b = Budgets::open(&store, &t.settings()).await.unwrap();
-    assert_eq!(charged(&b, "a", u64::MAX / 2, &caps(&[], &[]), NOON).await.gate, Gate::Admitted);
+    assert_eq!(charged(&b, "a", u64::MAX / 2, &caps(&[], &[]), NOON).await.gate, ChargeDecision::Admitted);
     let capped = caps(&[("month", 1)], &[]);
     assert_eq!(refusal(charged(&b, "a", 1, &capped, NOON).await).refusal.window, windows(NOON)[Period::Month]);
     assert!(Ceilings::parse([("day", 0)]).is_err());
     let before = b.used("a", &windows(NOON)).await.unwrap();
     store.take();
     let nothing = charged(&b, "a", 0, &capped, NOON).await;
-    assert_eq!((nothing.gate, nothing.counters), (Gate::Admitted, before));
+    assert_eq!((nothing.gate, nothing.counters), (ChargeDecision::Admitted, before));
     assert_eq!(b.post_charge("a", 0, &windows(NOON)).await.unwrap(), before);
     assert_eq!(b.post_charge_seat("a", 0, &windows(NOON)).await.unwrap(), before.seat);
     assert_eq!(b.post_charge_org(0, &windows(NOON)).await.unwrap(), before.org);
@@ -148,8 +148,8 @@ pub async fn the_refusal_that_ends_last_is_named<S: Store>(t: Fixture<S>) {
     let (day, month) = (("day", 10), ("month", 10));
     for (i, (org, own, by, named)) in [
         (day, month, seat("s0"), Period::Month),
-        (month, day, Scope::Org, Period::Month),
-        (day, day, Scope::Org, Period::Day),
+        (month, day, BudgetScope::Org, Period::Month),
+        (day, day, BudgetScope::Org, Period::Day),
     ]
     .into_iter()
     .enumerate()
@@ -171,7 +171,7 @@ pub async fn windows_roll_once_and_never_back<S: Store>(t: Fixture<S>) {
     refusal(charged(&b, "a", 101, &capped, NOON).await);
     let tomorrow = windows(TOMORROW);
     let both = join_all([&b, &other].map(|b| charged(b, "a", 40, &capped, TOMORROW))).await;
-    assert!(both.iter().all(|charge| charge.gate == Gate::Admitted), "{both:?}");
+    assert!(both.iter().all(|charge| charge.gate == ChargeDecision::Admitted), "{both:?}");
     let used = other.used("a", &tomorrow).await.unwrap();
     assert_eq!((spent(&used.org), spent(&used.seat)), ([80, 181, 181], [80, 181, 181]));
     // A node with a slow clock counts in, and reads, the window that the record has reached.
@@ -199,17 +199,17 @@ pub async fn a_post_charge_is_never_refused<S: Store>(t: Fixture<S>) {
 
 /// `refuse` stamps the scope that would refuse the call, the company before the seat, and counts no tokens.
 pub async fn a_refusal_without_a_charge_counts_nothing<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let b = Budgets::open(&store, &t.settings()).await.unwrap();
     let w = windows(NOON);
     let (tight, wide) = (caps(&[("day", 10)], &[("day", 10)]), caps(&[("day", 11)], &[("day", 11)]));
     assert_eq!(b.refuse("a", &w, &tight, at(NOON)).await.unwrap(), None, "nothing is spent yet");
-    assert_eq!(charged(&b, "a", 10, &tight, NOON).await.gate, Gate::Admitted);
+    assert_eq!(charged(&b, "a", 10, &tight, NOON).await.gate, ChargeDecision::Admitted);
     store.take();
     assert_eq!(b.refuse("a", &w, &wide, at(NOON)).await.unwrap(), None, "there is room for one token");
     assert_eq!(store.take().put, 0);
     let org = b.refuse("a", &w, &tight, at(NOON)).await.unwrap().expect("the company has no room");
-    assert_eq!((org.scope, org.refusal.used), (Scope::Org, 10));
+    assert_eq!((org.scope, org.refusal.used), (BudgetScope::Org, 10));
     assert_eq!(store.take().put, 1, "one write, on the first scope that refuses");
     let used = b.used("a", &w).await.unwrap();
     assert_eq!((used.org.day.refused_at, used.seat.day.refused_at), (Some(at(NOON)), None));
@@ -238,16 +238,16 @@ pub async fn every_scope_is_listed_as_it_stands<S: Store>(t: Fixture<S>) {
         counted(&b, handle, tokens).await;
     }
     stored(&bucket(&t).await, &Key::parse("another").unwrap(), "another's").await;
-    let told: BTreeMap<Scope, u64> =
+    let told: BTreeMap<BudgetScope, u64> =
         b.usage(&w).await.unwrap().into_iter().map(|(scope, usage)| (scope, usage.day.spent)).collect();
-    let mut want: BTreeMap<Scope, u64> = handles.map(seat).into_iter().zip(1..).collect();
-    want.insert(Scope::Org, 15);
+    let mut want: BTreeMap<BudgetScope, u64> = handles.map(seat).into_iter().zip(1..).collect();
+    want.insert(BudgetScope::Org, 15);
     assert_eq!(told, want);
 }
 
 /// An invalid handle is refused before any request is sent.
 pub async fn bad_handles_are_charged_nothing<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let b = Budgets::open(&store, &t.settings()).await.unwrap();
     let (w, none) = (windows(NOON), Caps::default());
     store.take();
@@ -267,21 +267,22 @@ pub async fn bad_handles_are_charged_nothing<S: Store>(t: Fixture<S>) {
 }
 
 async fn stored<B: Bucket>(bucket: &B, key: &Key, value: impl Into<Bytes>) {
-    let put = bucket.put(key, Write::Value(value.into()), Expect::Any).await.expect("a definite answer");
-    assert!(matches!(put, Put::Stored(_)));
+    let put =
+        bucket.put(key, WriteContent::Value(value.into()), ExpectedRevision::Any).await.expect("a definite answer");
+    assert!(matches!(put, PutAnswer::Stored(_)));
 }
 
 /// An undecodable record makes the result unknown. It stays as it is, and counting never restarts at zero.
 pub async fn what_cannot_be_read_is_unknown_and_never_reset<S: Store>(t: Fixture<S>) {
     let (b, raw, w) = (budgets(&t).await, bucket(&t).await, windows(NOON));
-    for scope in [Scope::Org, seat("a")] {
+    for scope in [BudgetScope::Org, seat("a")] {
         counted(&b, "a", 7).await;
         let whole = raw.get(&key(&scope)).await.unwrap().unwrap().value.unwrap();
         stored(&raw, &key(&scope), "garbage").await;
         let charge = b.charge("a", 1, &w, &Caps::default(), at(NOON)).await.unwrap_err();
         let unknown = match (&scope, &charge) {
-            (Scope::Org, ChargeError::Unknown(unknown)) => unknown.clone(),
-            (Scope::Seat(_), ChargeError::SeatUncounted { tokens: 1, unknown, .. }) => unknown.clone(),
+            (BudgetScope::Org, ChargeError::Unknown(unknown)) => unknown.clone(),
+            (BudgetScope::Seat(_), ChargeError::SeatUncounted { tokens: 1, unknown, .. }) => unknown.clone(),
             _ => panic!("{charge:?}"),
         };
         let mut told = vec![unknown];
@@ -314,7 +315,7 @@ async fn charged_by_all<S: Store>(t: &Fixture<S>, node_count: usize, charger_cou
             for n in 0..each {
                 let charge = node.charge(&handle, 1, &w, &Caps::default(), at(NOON)).await;
                 let charge = charge.unwrap_or_else(|error| panic!("charge {n} on {handle}: {error}"));
-                assert_eq!(charge.gate, Gate::Admitted);
+                assert_eq!(charge.gate, ChargeDecision::Admitted);
             }
         })
     });
@@ -333,7 +334,7 @@ pub async fn many_nodes_charge_one_company_to_the_token<S: Store>(t: Fixture<S>)
 
 /// A thousand concurrent charges on one node share requests. Their answers equal those of a thousand sequential charges.
 pub async fn charges_that_wait_are_counted_together<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let b = Budgets::open(&store, &t.settings()).await.unwrap();
     store.take();
     let (w, cap) = (windows(NOON), caps(&[("day", 1_000)], &[("day", 400)]));
@@ -351,7 +352,7 @@ pub async fn charges_that_wait_are_counted_together<S: Store>(t: Fixture<S>) {
     let (mut record, mut refused) = (None, Vec::new());
     for (_, tokens, charge) in &told {
         let (next, alone) = tally::charge(record.as_ref(), &w, &cap.org, *tokens, at(NOON));
-        (record, refused) = (next, [refused, vec![alone.verdict != Verdict::Admitted]].concat());
+        (record, refused) = (next, [refused, vec![alone.verdict != ChargeVerdict::Admitted]].concat());
         assert_eq!(charge.counters.org, alone.usage);
     }
     for handle in handles {
@@ -362,8 +363,8 @@ pub async fn charges_that_wait_are_counted_together<S: Store>(t: Fixture<S>) {
             let (next, alone) = tally::charge(record.as_ref(), &w, &cap.seat, *tokens, at(NOON));
             record = next;
             assert_eq!(charge.counters.seat, alone.usage);
-            let admitted = !refused[at_org] && alone.verdict == Verdict::Admitted;
-            assert_eq!(charge.gate == Gate::Admitted, admitted, "{charge:?}");
+            let admitted = !refused[at_org] && alone.verdict == ChargeVerdict::Admitted;
+            assert_eq!(charge.gate == ChargeDecision::Admitted, admitted, "{charge:?}");
         }
     }
     let sum = told.iter().map(|(_, tokens, _)| tokens).sum::<u64>();
@@ -380,7 +381,7 @@ pub async fn a_seat_that_cannot_be_written_is_named_with_its_share<S: Store>(t: 
         let handle = format!("s{i}");
         let at_seat = key(&seat(&handle));
         store.choose(move |call| match call.verb {
-            Verb::Put if call.about == at_seat.as_str() => fault,
+            BucketVerb::Put if call.about == at_seat.as_str() => fault,
             _ => Fault::None,
         });
         let charge = b.charge(&handle, 3, &windows(NOON), &caps(&[("day", 1)], &[]), at(NOON)).await;
@@ -408,9 +409,9 @@ pub async fn a_lost_answer_costs_no_charge<S: Store>(t: Fixture<S>) {
             for number in 1..=2 {
                 let mut faults = vec![fault; number];
                 store.choose(move |call| match call.verb {
-                    Verb::Put => faults.pop().unwrap_or(Fault::None),
+                    BucketVerb::Put => faults.pop().unwrap_or(Fault::None),
                     // Leaves a peer time to write.
-                    Verb::Read if peer_writes => Fault::Delay(Duration::from_millis(5)),
+                    BucketVerb::Read if peer_writes => Fault::Delay(Duration::from_millis(5)),
                     _ => Fault::None,
                 });
                 let work = async {
@@ -424,7 +425,7 @@ pub async fn a_lost_answer_costs_no_charge<S: Store>(t: Fixture<S>) {
                 };
                 let (charge, ()) = join(charged(&b, "a", 100, &Caps::default(), NOON), work).await;
                 want += 100;
-                assert_eq!(charge.gate, Gate::Admitted);
+                assert_eq!(charge.gate, ChargeDecision::Admitted);
                 arrived(&t, &store).await;
                 assert_eq!(today(&peer, "a").await, (want, want), "{fault:?}, {peer_writes}, {number}");
             }
@@ -435,10 +436,10 @@ pub async fn a_lost_answer_costs_no_charge<S: Store>(t: Fixture<S>) {
         store.choose(move |_| fault);
         let charge = b.charge("a", 7, &windows(NOON), &Caps::default(), at(NOON)).await.unwrap_err();
         assert!(matches!(&charge, ChargeError::Unknown(unknown) if unknown.cause == Cause::Timeout), "{charge:?}");
-        let raw = key(&Scope::Org);
+        let raw = key(&BudgetScope::Org);
         store.choose(move |call| match call.verb {
-            Verb::Put => fault,
-            Verb::Read if call.about == raw.as_str() => Fault::None,
+            BucketVerb::Put => fault,
+            BucketVerb::Read if call.about == raw.as_str() => Fault::None,
             _ => fault,
         });
         let (before, _) = today(&peer, "a").await;
@@ -466,7 +467,7 @@ pub async fn no_fault_counts_a_charge_twice<S: Store>(t: Fixture<S>) {
             stale: 50,
             wait: Duration::from_millis(30),
         };
-        let store = Faulty::seeded(t.store.clone(), Env::seeded(seed), odds);
+        let store = FaultyStore::seeded(t.store.clone(), Env::seeded(seed), odds);
         let settings = t.settings();
         let nodes = join_all((0..3).map(|_| Budgets::open(&store, &settings))).await;
         let handle = format!("s{round}");
@@ -516,7 +517,7 @@ pub async fn an_abandoned_charge_is_counted_on_both_or_on_neither<S: Store>(t: F
         let charge = b.charge("a", 1, &w, &none, at(NOON));
         let cut = t.env.now() + Duration::from_micros(point * 150);
         if let Ok(answer) = t.env.within(cut, charge).await {
-            assert_eq!(answer.expect("nothing is failing").gate, Gate::Admitted);
+            assert_eq!(answer.expect("nothing is failing").gate, ChargeDecision::Admitted);
             answered += 1;
         }
     }
@@ -532,7 +533,7 @@ pub async fn an_abandoned_charge_is_counted_on_both_or_on_neither<S: Store>(t: F
 
 /// A remembered record must not hide a later charge.
 pub async fn has_room_sees_the_charge_of_another_process_and_writes_nothing<S: Store>(t: Fixture<S>) {
-    let (counted, other, now) = (Counting::new(t.store.clone()), budgets(&t).await, windows(NOON));
+    let (counted, other, now) = (CountingStore::new(t.store.clone()), budgets(&t).await, windows(NOON));
     let b = Budgets::open(&counted, &t.settings()).await.unwrap();
     let both = caps(&[("day", 20)], &[("day", 10)]);
     counted.take();

@@ -1,11 +1,11 @@
 //! The journals of the nodes: what changed in the fleet lately.
 
-use coordproto::record::change::{Change, Journal, Kind};
 use coordproto::slot::CHANGES;
-use engine::slots::changes::Journals;
+use crewlet_state::slots::changes::Journals;
 use engine::store::Store;
 use engine::store::faulty::Fault;
 use jiff::Timestamp;
+use nodeproto::record::change::{Change, Journal, Kind};
 
 use crate::Fixture;
 use crate::rows::{bucket, faulty, may_land, refused, settled, stored, undecodable};

@@ -5,18 +5,19 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Landing};
-use coordproto::record::chain::Chain;
 use coordproto::record::channel::Channel;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::slot::CHANNELS;
+use crewlet_state::slots::Chains;
 use engine::safe_default::OrSafeDefault;
-use engine::slots::channels::{AgedChannel, Channels, Close, Passage};
-use engine::slots::table::{Change, Create, Row};
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::slots::channels::{AgedChannel, Channels, CloseAnswer, MessageAnswer};
+use engine::slots::table::{ChangeAnswer, CreateAnswer, Row};
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, Store};
 use futures_util::future::{join, join_all};
 use jiff::Timestamp;
+use nodeproto::record::chain::Chain;
 
 use crate::bench::{
     assert_refused, assert_undecodable, assert_unknown, bucket, counted, failing, failing_at, raw_key, stored, unknown,
@@ -40,8 +41,8 @@ fn channel(id: &str) -> Channel {
 
 async fn opened<S: Store>(channels: &Channels<S>, id: &str) -> Channel {
     match channels.create(&channel(id)).await.expect("a definite answer") {
-        Create::Created(_) => channel(id),
-        Create::Exists(row) => panic!("{row:?} exists"),
+        CreateAnswer::Created(_) => channel(id),
+        CreateAnswer::Exists(row) => panic!("{row:?} exists"),
     }
 }
 
@@ -58,7 +59,7 @@ async fn open<S: Store>(channels: &Channels<S>) -> Vec<AgedChannel> {
 
 async fn closed<S: Store>(channels: &Channels<S>, id: &str) -> Channel {
     match channels.close(id, at(1)).await.expect("a definite answer") {
-        Close::Closed(channel) => channel,
+        CloseAnswer::Closed(channel) => channel,
         other => panic!("{other:?}"),
     }
 }
@@ -89,7 +90,7 @@ pub async fn a_channel_is_opened_once<S: Store>(t: Fixture<S>) {
     let other = Channel::open("x", "eve", "cyd", at(9));
     for _ in 0..2 {
         let first = c.get("x").await.unwrap().expect("it exists");
-        assert_eq!(c.create(&other).await.unwrap(), Create::Exists(first.clone()));
+        assert_eq!(c.create(&other).await.unwrap(), CreateAnswer::Exists(first.clone()));
         assert_eq!(c.get("x").await.unwrap(), Some(first));
         let _closed = c.close("x", at(1)).await.unwrap();
     }
@@ -98,13 +99,13 @@ pub async fn a_channel_is_opened_once<S: Store>(t: Fixture<S>) {
 /// The first close decides the instant. A missing channel cannot be closed.
 pub async fn a_second_close_keeps_the_first_instant<S: Store>(t: Fixture<S>) {
     let c = channels(&t.store, &t).await;
-    assert_eq!(c.close("x", at(1)).await.unwrap(), Close::Absent);
+    assert_eq!(c.close("x", at(1)).await.unwrap(), CloseAnswer::Absent);
     assert_eq!(c.get("x").await.unwrap(), None, "nothing was written");
     let open = opened(&c, "x").await;
     let first = closed(&c, "x").await;
     assert_eq!(first, Channel { closed_at: Some(at(1)), ..open });
     for minute in [0, 1, 2] {
-        assert_eq!(c.close("x", at(minute)).await.unwrap(), Close::AlreadyClosed(first.clone()));
+        assert_eq!(c.close("x", at(minute)).await.unwrap(), CloseAnswer::AlreadyClosed(first.clone()));
     }
     assert_eq!(get(&c, "x").await, Some(first));
 }
@@ -112,18 +113,18 @@ pub async fn a_second_close_keeps_the_first_instant<S: Store>(t: Fixture<S>) {
 /// Messages are counted while the channel is open. Fields of a newer build survive the write.
 pub async fn messages_are_counted_while_it_is_open<S: Store>(t: Fixture<S>) {
     let (c, b) = (channels(&t.store, &t).await, bucket(&t, &CHANNELS).await);
-    assert_eq!(c.count_message("x").await.unwrap(), Passage::Closed(None));
+    assert_eq!(c.count_message("x").await.unwrap(), MessageAnswer::Closed(None));
     assert_eq!(c.get("x").await.unwrap(), None, "nothing was written");
     let wire = r#"{"asker":"ada","asked":"bob","opened_at":"2026-01-02T03:00:00Z","messages":4,"topic":{"v":2}}"#;
     stored(&b, &raw_key("x"), wire).await;
     for messages in 5..8 {
-        let Passage::Open(channel) = c.count_message("x").await.unwrap() else { panic!("it is open") };
+        let MessageAnswer::Open(channel) = c.count_message("x").await.unwrap() else { panic!("it is open") };
         assert_eq!(channel.messages, messages);
         assert_eq!(get(&c, "x").await, Some(channel));
     }
     let last = closed(&c, "x").await;
     assert_eq!(last.newer["topic"]["v"], 2);
-    assert_eq!(c.count_message("x").await.unwrap(), Passage::Closed(Some(last.clone())));
+    assert_eq!(c.count_message("x").await.unwrap(), MessageAnswer::Closed(Some(last.clone())));
     assert_eq!(get(&c, "x").await, Some(last));
 }
 
@@ -159,7 +160,7 @@ pub async fn an_idle_channel_is_told_by_the_brokers_clock<S: Store>(t: Fixture<S
     opened(&c, "x").await;
     opened(&c, "y").await;
     t.env.sleep(Duration::from_millis(300)).await;
-    assert!(matches!(c.count_message("x").await.unwrap(), Passage::Open(_)));
+    assert!(matches!(c.count_message("x").await.unwrap(), MessageAnswer::Open(_)));
     let counted = |listed: &Vec<AgedChannel>| listed[0].row.record.messages == 1;
     let listed = t.listed(|| open(&c), counted).await;
     assert_eq!(ids(&listed), ["x", "y"]);
@@ -192,7 +193,7 @@ pub async fn what_is_closed_and_old_is_purged<S: Store>(t: Fixture<S>) {
 /// A channel was purged and opened again after the listing saw it closed. The new one is listed and not purged.
 pub async fn an_earlier_channel_of_the_same_id_decides_nothing<S: Store>(t: Fixture<S>) {
     let c = channels(&t.store, &t).await;
-    let behind = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let behind = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let f = channels(&behind, &t).await;
     opened(&c, "x").await;
     closed(&c, "x").await;
@@ -219,14 +220,14 @@ pub async fn of_many_at_once_one_opens_and_one_closes<S: Store>(t: Fixture<S>) {
     let asked: Vec<Channel> = askers.iter().map(|asker| Channel { asker: asker.clone(), ..channel("x") }).collect();
     let told = join_all(asked.iter().map(|channel| c.create(channel))).await;
     let stands = c.get("x").await.unwrap().expect("it is open");
-    let told: Vec<Create<Channel>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-    assert_eq!(told.iter().filter(|told| **told == Create::Created(stands.revision)).count(), 1, "{told:?}");
-    assert_eq!(told.iter().filter(|told| **told == Create::Exists(stands.clone())).count(), 15, "{told:?}");
+    let told: Vec<CreateAnswer<Channel>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
+    assert_eq!(told.iter().filter(|told| **told == CreateAnswer::Created(stands.revision)).count(), 1, "{told:?}");
+    assert_eq!(told.iter().filter(|told| **told == CreateAnswer::Exists(stands.clone())).count(), 15, "{told:?}");
 
     let told = join_all((0..6).map(|_| c.count_message("x"))).await;
     let mut counts: Vec<u64> = Vec::new();
     for told in told {
-        let Passage::Open(channel) = told.expect("a definite answer") else { panic!("it is open") };
+        let MessageAnswer::Open(channel) = told.expect("a definite answer") else { panic!("it is open") };
         counts.push(channel.messages);
     }
     counts.sort_unstable();
@@ -235,12 +236,19 @@ pub async fn of_many_at_once_one_opens_and_one_closes<S: Store>(t: Fixture<S>) {
     let counting = join_all((0..4).map(|_| c.count_message("x")));
     let (counts, closes) = join(counting, join_all((0..4).map(|i| c.close("x", at(i))))).await;
     let stands = get(&c, "x").await.expect("it stands");
-    let counted = counts.iter().filter(|told| matches!(told, Ok(Passage::Open(_)))).count() as u64;
+    let counted = counts.iter().filter(|told| matches!(told, Ok(MessageAnswer::Open(_)))).count() as u64;
     assert_eq!(stands.messages, 6 + counted, "{counts:?}");
-    assert!(counts.iter().all(|told| matches!(told, Ok(Passage::Open(_) | Passage::Closed(Some(_))))), "{counts:?}");
-    let closes: Vec<Close> = closes.into_iter().map(|told| told.expect("a definite answer")).collect();
-    assert_eq!(closes.iter().filter(|told| **told == Close::Closed(stands.clone())).count(), 1, "{closes:?}");
-    assert_eq!(closes.iter().filter(|told| **told == Close::AlreadyClosed(stands.clone())).count(), 3, "{closes:?}");
+    assert!(
+        counts.iter().all(|told| matches!(told, Ok(MessageAnswer::Open(_) | MessageAnswer::Closed(Some(_))))),
+        "{counts:?}"
+    );
+    let closes: Vec<CloseAnswer> = closes.into_iter().map(|told| told.expect("a definite answer")).collect();
+    assert_eq!(closes.iter().filter(|told| **told == CloseAnswer::Closed(stands.clone())).count(), 1, "{closes:?}");
+    assert_eq!(
+        closes.iter().filter(|told| **told == CloseAnswer::AlreadyClosed(stands.clone())).count(),
+        3,
+        "{closes:?}"
+    );
 }
 
 /// Of many concurrent purges, exactly one counts each channel.
@@ -322,21 +330,26 @@ pub async fn without_an_answer_nothing_is_said_of_a_channel<S: Store>(t: Fixture
         assert_unknown(f.purge(Duration::ZERO).await, "list", Landing::Settled);
         let landed = fault == Fault::DropReply;
         assert_eq!(c.get("new").await.unwrap().is_some(), landed, "{fault:?}");
-        let f = channels(&failing_at(&t, Verb::Put, fault), &t).await;
+        let f = channels(&failing_at(&t, BucketVerb::Put, fault), &t).await;
         let unanswered = f.count_message("x").await;
         assert_unknown(unanswered.clone(), "count_message", Landing::InFlight);
-        assert!(matches!(unanswered.or_safe_default(), Ok(Passage::Outage(_))), "withheld, and the channel not closed");
+        assert!(
+            matches!(unanswered.or_safe_default(), Ok(MessageAnswer::Outage(_))),
+            "withheld, and the channel not closed"
+        );
         assert_unknown(f.close("x", at(1)).await, "close", Landing::InFlight);
         let x = get(&c, "x").await.expect("it exists");
         assert_eq!((x.messages, x.is_open()), (u64::from(landed), !landed), "{fault:?}");
     }
-    let f = channels(&failing_at(&t, Verb::Put, Fault::None), &t).await;
-    assert!(matches!(f.close("x", at(2)).await.unwrap(), Close::AlreadyClosed(_)), "asked again, it is done");
+    let f = channels(&failing_at(&t, BucketVerb::Put, Fault::None), &t).await;
+    assert!(matches!(f.close("x", at(2)).await.unwrap(), CloseAnswer::AlreadyClosed(_)), "asked again, it is done");
     for gone in ["x", "nobody"] {
-        assert!(matches!(c.count_message(gone).await.or_safe_default(), Ok(Passage::Closed(_))), "{gone}");
+        assert!(matches!(c.count_message(gone).await.or_safe_default(), Ok(MessageAnswer::Closed(_))), "{gone}");
     }
     opened(&c, "y").await;
-    assert!(matches!(c.count_message("y").await.or_safe_default(), Ok(Passage::Open(channel)) if channel.id == "y"));
+    assert!(
+        matches!(c.count_message("y").await.or_safe_default(), Ok(MessageAnswer::Open(channel)) if channel.id == "y")
+    );
     assert_eq!(c.count_message("").await.or_safe_default().unwrap_err().what, "channel");
 }
 
@@ -349,8 +362,8 @@ pub async fn a_purge_without_an_answer_stops_no_other<S: Store>(t: Fixture<S>) {
     }
     let broken = Arc::new(AtomicBool::new(true));
     let now = broken.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| match call.verb {
-        Verb::Purge if call.about == "b" && now.load(Ordering::Relaxed) => Fault::DropRequest,
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| match call.verb {
+        BucketVerb::Purge if call.about == "b" && now.load(Ordering::Relaxed) => Fault::DropRequest,
         _ => Fault::None,
     });
     let f = channels(&store, &t).await;
@@ -372,31 +385,31 @@ pub async fn a_purge_without_an_answer_stops_no_other<S: Store>(t: Fixture<S>) {
 /// A stale replica shows a closed channel as open. The channel is not closed a second time.
 pub async fn the_past_closes_nothing<S: Store>(t: Fixture<S>) {
     let c = channels(&t.store, &t).await;
-    let f = channels(&failing_at(&t, Verb::Read, Fault::Stale), &t).await;
+    let f = channels(&failing_at(&t, BucketVerb::Read, Fault::Stale), &t).await;
     opened(&c, "x").await;
     f.get("x").await.unwrap().expect("open");
     let last = closed(&c, "x").await;
     f.get("x").await.unwrap().expect("closed");
     assert_eq!(get(&f, "x").await, Some(last.clone()));
-    assert_eq!(f.close("x", at(5)).await.unwrap(), Close::AlreadyClosed(last.clone()));
-    assert_eq!(f.count_message("x").await.unwrap(), Passage::Closed(Some(last.clone())));
+    assert_eq!(f.close("x", at(5)).await.unwrap(), CloseAnswer::AlreadyClosed(last.clone()));
+    assert_eq!(f.count_message("x").await.unwrap(), MessageAnswer::Closed(Some(last.clone())));
     assert_eq!(get(&c, "x").await, Some(last));
 }
 
 /// A former leader's reply cannot hide a channel that was seen. Only proof that it is gone does.
 pub async fn a_channel_that_stood_is_not_absent_on_a_word<S: Store>(t: Fixture<S>) {
-    let store = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let (c, b) = (channels(&store, &t).await, bucket(&t, &CHANNELS).await);
     let reads = |faults: Vec<Fault>| {
         let mut faults = faults.into_iter();
         store.choose(move |call| match call.verb {
-            Verb::Read => faults.next().unwrap_or(Fault::None),
+            BucketVerb::Read => faults.next().unwrap_or(Fault::None),
             _ => Fault::None,
         });
     };
     opened(&c, "x").await;
     for _ in 0..2 {
-        assert!(matches!(c.count_message("x").await.unwrap(), Passage::Open(_)));
+        assert!(matches!(c.count_message("x").await.unwrap(), MessageAnswer::Open(_)));
     }
     assert!(c.get("x").await.unwrap().is_some());
     reads(vec![Fault::Stale, Fault::Before]);
@@ -405,7 +418,7 @@ pub async fn a_channel_that_stood_is_not_absent_on_a_word<S: Store>(t: Fixture<S
     let newest = b.get(&key).await.unwrap().expect("closed").revision;
     assert_eq!(b.purge(&key, newest).await.unwrap(), 1);
     reads(vec![Fault::Stale]);
-    assert_eq!(c.close("x", at(2)).await.unwrap(), Close::Absent);
+    assert_eq!(c.close("x", at(2)).await.unwrap(), CloseAnswer::Absent);
 }
 
 /// A channel that was idle when listed and has been used since stays open.
@@ -413,20 +426,20 @@ pub async fn idle_channel_used_since_its_listing_stays_open<S: Store>(t: Fixture
     let c = channels(&t.store, &t).await;
     opened(&c, "x").await;
     let [idle] = &open(&c).await[..] else { panic!("one is open") };
-    let Passage::Open(used) = c.count_message("x").await.unwrap() else { panic!("it is open") };
+    let MessageAnswer::Open(used) = c.count_message("x").await.unwrap() else { panic!("it is open") };
     let close = |idle: &AgedChannel| Channel { closed_at: Some(at(9)), ..idle.row.record.clone() };
     let current = Row { record: used, revision: idle.row.revision + 1 };
-    assert_eq!(c.update(&close(idle), idle.row.revision).await.unwrap(), Change::Conflict(current));
+    assert_eq!(c.update(&close(idle), idle.row.revision).await.unwrap(), ChangeAnswer::Conflict(current));
     let counted = |listed: &Vec<AgedChannel>| listed[0].row.record.messages == 1;
     let [idle] = &t.listed(|| open(&c), counted).await[..] else { panic!("one is open") };
-    assert!(matches!(c.update(&close(idle), idle.row.revision).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(c.update(&close(idle), idle.row.revision).await.unwrap(), ChangeAnswer::Applied(_)));
     purged(&t, &c, 1).await;
-    assert_eq!(c.update(&close(idle), idle.row.revision).await.unwrap(), Change::Absent);
+    assert_eq!(c.update(&close(idle), idle.row.revision).await.unwrap(), ChangeAnswer::Absent);
 }
 
 /// Listing the open channels costs the same for any number of closed ones.
 pub async fn open_channels_are_listed_without_a_read_for_each_closed_one<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let c = channels(&store, &t).await;
     for i in 0..20 {
         opened(&c, &format!("c{i}")).await;
@@ -441,8 +454,9 @@ pub async fn open_channels_are_listed_without_a_read_for_each_closed_one<S: Stor
 pub async fn chains_share_the_bucket_and_no_listing<S: Store>(t: Fixture<S>) {
     let (channels, chain) = (channels(&t.store, &t).await, Chain::new("c1", at(0)));
     opened(&channels, "c1").await;
-    assert!(matches!(channels.chains().create(&chain).await, Ok(Create::Created(_))));
-    let chains = channels.chains().list().await.expect("a listing");
+    let chains = Chains::open(&t.store, &t.settings()).await.expect("the bucket opens");
+    assert!(matches!(chains.create(&chain).await, Ok(CreateAnswer::Created(_))));
+    let chains = chains.list().await.expect("a listing");
     assert_eq!(chains.into_iter().map(|row| row.record).collect::<Vec<_>>(), [chain]);
     assert_eq!((channels.aged().await.expect("a listing").len(), channels.records().await), (1, Ok(2)));
 }

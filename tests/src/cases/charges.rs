@@ -1,9 +1,9 @@
 //! The records of charges with an id, and charges that belong to no seat.
 
-use coordproto::record::charge::{ChargeRecord, Progress};
+use coordproto::record::charge::{ChargeProgress, ChargeRecord};
 use coordproto::tally::Ceilings;
 use coordproto::window::{Period, Windows, Zone};
-use engine::slots::budgets::{Budgets, Gate};
+use engine::slots::budgets::{Budgets, ChargeDecision};
 use engine::slots::ledger::Ledger;
 use engine::store::Store;
 use futures_util::future::join_all;
@@ -19,11 +19,11 @@ pub async fn one_attempt_has_an_id<S: Store>(t: Fixture<S>) {
     let mut record = attempts[first].clone();
     assert_eq!(told.iter().filter(|told| **told == Ok(Some(record.clone()))).count(), 7, "{told:?}");
 
-    record.progress = Progress::Void;
+    record.progress = ChargeProgress::Void;
     assert_eq!(ledger.note_charge("c1", &record).await, Ok(None));
     let mut next = ChargeRecord::begun("next".into(), None, 7);
     assert_eq!(ledger.note_charge("c1", &next).await, Ok(None));
-    next.progress = Progress::InDoubt;
+    next.progress = ChargeProgress::InDoubt;
     assert_eq!(ledger.note_charge("c1", &next).await, Ok(None));
     assert_eq!(ledger.note_charge("c1", &record).await, Ok(Some(next)));
     assert!(ledger.worked("charge", &["c1"]).await.unwrap().records().is_empty(), "triggers have keys of their own");
@@ -37,6 +37,6 @@ pub async fn charge_without_a_seat_is_judged_on_the_company<S: Store>(t: Fixture
     let ceilings = Ceilings::parse([("day", 10)]).unwrap();
     for (tokens, is_admitted, spent) in [(10, true, 10), (3, false, 13)] {
         let (gate, usage) = budgets.charge_org(tokens, &windows, ceilings, now).await.unwrap();
-        assert_eq!((gate == Gate::Admitted, usage[Period::Day].spent), (is_admitted, spent));
+        assert_eq!((gate == ChargeDecision::Admitted, usage[Period::Day].spent), (is_admitted, spent));
     }
 }

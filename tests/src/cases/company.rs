@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use coordproto::record::budget::{BudgetRecord, Scope};
+use coordproto::record::budget::{BudgetRecord, BudgetScope};
 use coordproto::slot::BUDGETS;
-use coordproto::tally::{self, Ceilings, Verdict};
+use coordproto::tally::{self, Ceilings, ChargeVerdict};
 use coordproto::window::{Windows, Zone};
-use engine::slots::budgets::{Budgets, Caps, Charge, Gate};
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::slots::budgets::{Budgets, Caps, ChargeDecision, ChargeOutcome};
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, Store};
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -32,7 +32,7 @@ async fn nodes<S: Store, T: Store>(t: &Fixture<S>, store: &T) -> Vec<Budgets<T>>
     join_all((0..NODES).map(|_| Budgets::open(store, &settings))).await.into_iter().map(Result::unwrap).collect()
 }
 
-async fn charge<S: Store>(node: &Budgets<S>, handle: usize, tokens: u64, caps: &Caps) -> Charge {
+async fn charge<S: Store>(node: &Budgets<S>, handle: usize, tokens: u64, caps: &Caps) -> ChargeOutcome {
     node.charge(&format!("s{handle}"), tokens, &windows(), caps, noon()).await.expect("a definite answer")
 }
 
@@ -45,7 +45,7 @@ async fn charge_all<S: Store>(nodes: &[Budgets<S>]) {
 /// The node that counts for the others; 0 while each writes for itself.
 async fn counter<S: Store>(t: &Fixture<S>) -> u64 {
     let bucket = t.settings().open(&t.store, &BUDGETS).await.expect("the bucket opens");
-    let stands = bucket.get(&Scope::Org.key().unwrap()).await.unwrap();
+    let stands = bucket.get(&BudgetScope::Org.key().unwrap()).await.unwrap();
     let value = stands.and_then(|version| version.value);
     value.map_or(0, |value| BudgetRecord::decode(&value).unwrap().batches.counter)
 }
@@ -64,7 +64,7 @@ async fn contend<S: Store, T: Store>(t: &Fixture<S>, nodes: &[Budgets<T>]) -> u6
 /// The nodes share one write, with fewer requests than if each wrote the record. Each charge is judged as if all had come in
 /// sequence.
 pub async fn company_charged_by_many_nodes_is_judged_in_sequence<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let nodes = nodes(&t, &store).await;
     let before = contend(&t, &nodes).await;
     store.take();
@@ -83,14 +83,14 @@ pub async fn company_charged_by_many_nodes_is_judged_in_sequence<S: Store>(t: Fi
     let calls = store.take();
     assert!(calls.asked > 0 && calls.total() < 4 * charges.len() as u64, "{calls:?}");
     charges.sort_unstable_by_key(|(_, charge)| charge.counters.org.day.spent);
-    let (mut record, _) = tally::charge_all(None, [tally::Charge::Post { tokens: before, windows: &windows() }]);
+    let (mut record, _) = tally::charge_all(None, [tally::TokenCharge::Post { tokens: before, windows: &windows() }]);
     for (tokens, charge) in &charges {
         let (next, alone) = tally::charge(record.as_ref(), &windows(), &caps.org, *tokens, noon());
         record = next;
         assert_eq!(charge.counters.org, alone.usage);
-        assert_eq!(charge.gate == Gate::Admitted, alone.verdict == Verdict::Admitted, "{charge:?}");
+        assert_eq!(charge.gate == ChargeDecision::Admitted, alone.verdict == ChargeVerdict::Admitted, "{charge:?}");
     }
-    let refused = charges.iter().filter(|(_, charge)| charge.gate != Gate::Admitted).count();
+    let refused = charges.iter().filter(|(_, charge)| charge.gate != ChargeDecision::Admitted).count();
     assert!(refused > 0, "no charge reached the ceiling of {most} tokens");
 }
 
@@ -112,10 +112,10 @@ pub async fn company_charge_outlives_the_node_that_counts<S: Store>(t: Fixture<S
 
 /// A write of the company's record that is applied late, or whose reply is lost, counts no charge twice.
 pub async fn company_write_applied_late_counts_no_charge_twice<S: Store>(t: Fixture<S>) {
-    let store = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let nodes = nodes(&t, &store).await;
     let mut charged = contend(&t, &nodes).await;
-    let company = Scope::Org.key().unwrap();
+    let company = BudgetScope::Org.key().unwrap();
     for fault in [
         Fault::Delay(Duration::from_millis(1500)),
         Fault::Late(Duration::from_millis(400)),
@@ -124,7 +124,7 @@ pub async fn company_write_applied_late_counts_no_charge_twice<S: Store>(t: Fixt
     ] {
         let (company, mut faults) = (company.clone(), vec![fault]);
         store.choose(move |call| match call.verb {
-            Verb::Put if call.about == company.as_str() => faults.pop().unwrap_or(Fault::None),
+            BucketVerb::Put if call.about == company.as_str() => faults.pop().unwrap_or(Fault::None),
             _ => Fault::None,
         });
         for _ in 0..4 {

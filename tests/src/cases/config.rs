@@ -8,13 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Cause, Error, Landing, Unknown};
 use coordproto::key::Key;
-use coordproto::record::config::{Origin, PointerRecord, Proposal, bodies, body_key, pointer_key};
+use coordproto::record::config::{ActivationProposal, PointerRecord, RevisionOrigin, bodies, body_key, pointer_key};
 use coordproto::slot::CONFIG;
 use engine::env::Env;
-use engine::lease::Renew;
-use engine::slots::config::{Activation, Activations, Payload, Target};
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::{Bucket, Expect, Put, Store, VALUE_BYTES_MAX, Write};
+use engine::lease::RenewAnswer;
+use engine::slots::config::{ActivationAnswer, Activations, ActiveRevision, RevisionBody};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, Store, VALUE_BYTES_MAX, WriteContent};
 use engine::tasks;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -32,10 +32,13 @@ async fn on<S: Store, T: Store>(t: &Fixture<S>, store: &T) -> Activations<T> {
 }
 
 /// Activations with a random delay at every step, so that they overtake each other on every store.
-async fn jostled<S: Store>(t: &Fixture<S>) -> Activations<Faulty<S>> {
+async fn jostled<S: Store>(t: &Fixture<S>) -> Activations<FaultyStore<S>> {
     let env = t.env.clone();
-    on(t, &Faulty::new(t.store.clone(), t.env.clone(), move |_| Fault::Delay(env.jitter(Duration::from_millis(5)))))
-        .await
+    on(
+        t,
+        &FaultyStore::new(t.store.clone(), t.env.clone(), move |_| Fault::Delay(env.jitter(Duration::from_millis(5)))),
+    )
+    .await
 }
 
 /// The configuration bucket, for reading and writing what this family does not.
@@ -47,50 +50,55 @@ async fn kept<B: Bucket>(bucket: &B) -> Vec<Key> {
     bucket.index(&bodies(), bucket.deadline()).await.expect("an index").keys().collect()
 }
 
-async fn stored<B: Bucket>(bucket: &B, key: &Key, write: Write) -> u64 {
-    match bucket.put(key, write, Expect::Any).await.expect("a definite answer") {
-        Put::Stored(revision) => revision,
-        Put::Conflict(found) => panic!("{found:?}"),
+async fn stored<B: Bucket>(bucket: &B, key: &Key, write: WriteContent) -> u64 {
+    match bucket.put(key, write, ExpectedRevision::Any).await.expect("a definite answer") {
+        PutAnswer::Stored(revision) => revision,
+        PutAnswer::Conflict(found) => panic!("{found:?}"),
     }
 }
 
-fn origin(author: &str) -> Origin {
+fn origin(author: &str) -> RevisionOrigin {
     let created_at = "2026-01-02T03:04:05Z".parse().expect("an instant");
-    Origin { author: author.to_owned(), author_kind: "operator".to_owned(), source: "api".to_owned(), created_at }
+    RevisionOrigin {
+        author: author.to_owned(),
+        author_kind: "operator".to_owned(),
+        source: "api".to_owned(),
+        created_at,
+    }
 }
 
-fn proposal(revision: &str) -> Proposal {
-    Proposal::new(revision, origin("ada"))
+fn proposal(revision: &str) -> ActivationProposal {
+    ActivationProposal::new(revision, origin("ada"))
 }
 
-fn expecting(revision: &str, expect: &str) -> Proposal {
-    Proposal { expect: Some(expect.to_owned()), ..proposal(revision) }
+fn expecting(revision: &str, expect: &str) -> ActivationProposal {
+    ActivationProposal { expect: Some(expect.to_owned()), ..proposal(revision) }
 }
 
-fn only_first(revision: &str) -> Proposal {
-    Proposal { expect_absent: true, ..proposal(revision) }
+fn only_first(revision: &str) -> ActivationProposal {
+    ActivationProposal { expect_absent: true, ..proposal(revision) }
 }
 
 fn body(revision: &str) -> Bytes {
     format!("sealed {revision}").into()
 }
 
-async fn activate<S: Store>(a: &Activations<S>, proposal: &Proposal) -> Result<Activation, Error> {
+async fn activate<S: Store>(a: &Activations<S>, proposal: &ActivationProposal) -> Result<ActivationAnswer, Error> {
     a.activate(proposal, body(&proposal.revision), FIRST.parse().expect("an instant")).await
 }
 
-async fn activated<S: Store>(a: &Activations<S>, proposal: &Proposal) -> Target {
+async fn activated<S: Store>(a: &Activations<S>, proposal: &ActivationProposal) -> ActiveRevision {
     match activate(a, proposal).await.expect("a definite answer") {
-        Activation::Activated(target) => target,
-        Activation::Conflict(target) => panic!("{} stands", target.revision),
+        ActivationAnswer::Activated(target) => target,
+        ActivationAnswer::Conflict(target) => panic!("{} stands", target.revision),
     }
 }
 
 /// Expects this target and body, and no other stored body.
-async fn stands<S: Store>(t: &Fixture<S>, want: &Target, bytes: &Bytes) {
+async fn stands<S: Store>(t: &Fixture<S>, want: &ActiveRevision, bytes: &Bytes) {
     let a = activations(t).await;
     assert_eq!(a.target().await.unwrap().as_ref(), Some(want));
-    assert_eq!(a.payload(&want.revision).await.unwrap(), Payload::Body(bytes.clone()));
+    assert_eq!(a.payload(&want.revision).await.unwrap(), RevisionBody::Body(bytes.clone()));
     keeps(t, &bucket(t).await, 1).await;
 }
 
@@ -103,17 +111,17 @@ async fn keeps<S: Store>(t: &Fixture<S>, bucket: &S::Bucket, want: usize) {
 pub async fn an_activation_moves_the_pointer_and_brings_its_body<S: Store>(t: Fixture<S>) {
     let a = activations(&t).await;
     assert_eq!(a.target().await.unwrap(), None);
-    assert_eq!(a.payload("cfg-1").await.unwrap(), Payload::NotCurrent(None));
-    assert_eq!(a.payload("").await.unwrap(), Payload::NotCurrent(None));
+    assert_eq!(a.payload("cfg-1").await.unwrap(), RevisionBody::NotCurrent(None));
+    assert_eq!(a.payload("").await.unwrap(), RevisionBody::NotCurrent(None));
     let first = activated(&a, &proposal("cfg-1")).await;
     let (origin, activated_at) = (origin("ada"), FIRST.parse().unwrap());
-    assert_eq!(first, Target { revision: "cfg-1".to_owned(), epoch: first.epoch, origin, activated_at });
+    assert_eq!(first, ActiveRevision { revision: "cfg-1".to_owned(), epoch: first.epoch, origin, activated_at });
     stands(&t, &first, &body("cfg-1")).await;
-    assert_eq!(a.payload("cfg-2").await.unwrap(), Payload::NotCurrent(Some(first.clone())));
+    assert_eq!(a.payload("cfg-2").await.unwrap(), RevisionBody::NotCurrent(Some(first.clone())));
     let second = activated(&a, &proposal("cfg 2/é.x")).await;
     assert!(second.epoch > first.epoch);
     stands(&t, &second, &body("cfg 2/é.x")).await;
-    assert_eq!(a.payload("cfg-1").await.unwrap(), Payload::NotCurrent(Some(second)));
+    assert_eq!(a.payload("cfg-1").await.unwrap(), RevisionBody::NotCurrent(Some(second)));
     assert_eq!(
         bucket(&t).await.get(&pointer_key()).await.unwrap().unwrap().value.map(|value| value.len() < 400),
         Some(true)
@@ -124,17 +132,22 @@ pub async fn an_activation_moves_the_pointer_and_brings_its_body<S: Store>(t: Fi
 pub async fn an_activation_is_judged_before_anything_is_asked<S: Store>(t: Fixture<S>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let count = asked.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |_| {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |_| {
         count.fetch_add(1, Ordering::Relaxed);
         Fault::None
     });
     let a = on(&t, &store).await;
-    let nobody = Origin { author: String::new(), author_kind: String::new(), source: String::new(), ..origin("") };
-    let both =
-        Proposal { revision: String::new(), origin: nobody, expect: Some("cfg-0".to_owned()), expect_absent: true };
+    let nobody =
+        RevisionOrigin { author: String::new(), author_kind: String::new(), source: String::new(), ..origin("") };
+    let both = ActivationProposal {
+        revision: String::new(),
+        origin: nobody,
+        expect: Some("cfg-0".to_owned()),
+        expect_absent: true,
+    };
     let too_large = Bytes::from(vec![b'x'; VALUE_BYTES_MAX + 1]);
     let mut broken = vec![("revision", both.clone())];
-    let mut next = |what, change: fn(&mut Proposal)| {
+    let mut next = |what, change: fn(&mut ActivationProposal)| {
         let mut proposal = broken.last().expect("one").1.clone();
         change(&mut proposal);
         broken.push((what, proposal));
@@ -150,7 +163,7 @@ pub async fn an_activation_is_judged_before_anything_is_asked<S: Store>(t: Fixtu
         let Err(Error::BadArgument(refused)) = refused else { panic!("{proposal:?}: {refused:?}") };
         assert_eq!(refused.what, *what, "{refused}");
     }
-    let chatty = Proposal::new("cfg-1", origin(&"a".repeat(VALUE_BYTES_MAX)));
+    let chatty = ActivationProposal::new("cfg-1", origin(&"a".repeat(VALUE_BYTES_MAX)));
     let refused = activate(&a, &chatty).await.unwrap_err();
     assert!(matches!(&refused, Error::BadArgument(BadArgument { what: "origin", .. })), "{refused}");
     assert_eq!(asked.load(Ordering::Relaxed), 0, "nothing was asked");
@@ -168,7 +181,7 @@ pub async fn a_body_too_large_is_refused_and_disturbs_nobody<S: Store>(t: Fixtur
         let env = t.env.clone();
         async move {
             for _ in 0..50 {
-                assert_eq!(leases.renew(&lease).await, Ok(Renew::Extended));
+                assert_eq!(leases.renew(&lease).await, Ok(RenewAnswer::Extended));
                 env.sleep(Duration::from_millis(2)).await;
             }
         }
@@ -183,7 +196,7 @@ pub async fn a_body_too_large_is_refused_and_disturbs_nobody<S: Store>(t: Fixtur
     assert_eq!(a.target().await.unwrap(), None, "nothing of them stays");
     assert_eq!(kept(&bucket(&t).await).await, []);
     for size in [0, 1, VALUE_BYTES_MAX] {
-        let Activation::Activated(target) = sized(size).await.unwrap() else { panic!("{size} bytes fit") };
+        let ActivationAnswer::Activated(target) = sized(size).await.unwrap() else { panic!("{size} bytes fit") };
         stands(&t, &target, &vec![7; size].into()).await;
     }
     renewals.join().await;
@@ -194,17 +207,17 @@ pub async fn a_body_too_large_is_refused_and_disturbs_nobody<S: Store>(t: Fixtur
 pub async fn an_expectation_fails_against_another_pointer_only<S: Store>(t: Fixture<S>) {
     let a = activations(&t).await;
     let first = activated(&a, &expecting("cfg-1", "cfg-0")).await;
-    assert_eq!(activate(&a, &only_first("cfg-2")).await.unwrap(), Activation::Conflict(first.clone()));
-    assert_eq!(activate(&a, &only_first("cfg-1")).await.unwrap(), Activation::Conflict(first.clone()));
-    assert_eq!(activate(&a, &expecting("cfg-2", "cfg-0")).await.unwrap(), Activation::Conflict(first.clone()));
-    assert_eq!(activate(&a, &expecting("cfg-1", "cfg-0")).await.unwrap(), Activation::Conflict(first.clone()));
+    assert_eq!(activate(&a, &only_first("cfg-2")).await.unwrap(), ActivationAnswer::Conflict(first.clone()));
+    assert_eq!(activate(&a, &only_first("cfg-1")).await.unwrap(), ActivationAnswer::Conflict(first.clone()));
+    assert_eq!(activate(&a, &expecting("cfg-2", "cfg-0")).await.unwrap(), ActivationAnswer::Conflict(first.clone()));
+    assert_eq!(activate(&a, &expecting("cfg-1", "cfg-0")).await.unwrap(), ActivationAnswer::Conflict(first.clone()));
     stands(&t, &first, &body("cfg-1")).await;
     let again = activated(&a, &expecting("cfg-1", "cfg-1")).await;
     let second = activated(&a, &expecting("cfg-2", "cfg-1")).await;
     assert!(first.epoch < again.epoch && again.epoch < second.epoch);
     stands(&t, &second, &body("cfg-2")).await;
     // A removed pointer counts as absent, and epochs continue from where they were.
-    stored(&bucket(&t).await, &pointer_key(), Write::Removal).await;
+    stored(&bucket(&t).await, &pointer_key(), WriteContent::Removal).await;
     assert_eq!(a.target().await.unwrap(), None);
     let third = activated(&a, &only_first("cfg-3")).await;
     assert!(third.epoch > second.epoch);
@@ -223,7 +236,7 @@ pub async fn identical_bytes_again_are_a_new_epoch<S: Store>(t: Fixture<S>) {
     }
     // The same revision sealed again has new bytes, and readers get those.
     let sealed = Bytes::from("sealed with the new key");
-    let Activation::Activated(anew) =
+    let ActivationAnswer::Activated(anew) =
         a.activate(&proposal("cfg-1"), sealed.clone(), FIRST.parse().unwrap()).await.unwrap()
     else {
         panic!("it expects nothing")
@@ -244,7 +257,7 @@ pub async fn every_activation_is_later_than_the_one_it_replaces<S: Store>(t: Fix
         ("2026-01-02T03:04:05.506Z", "2026-01-02T03:04:05.506Z"),
     ] {
         let told = a.activate(&proposal("cfg-1"), body("cfg-1"), now.parse().unwrap()).await.unwrap();
-        let Activation::Activated(target) = told else { panic!("it expects nothing") };
+        let ActivationAnswer::Activated(target) = told else { panic!("it expects nothing") };
         assert_eq!(target.activated_at, published.parse().unwrap(), "at {now}");
         assert_eq!(a.target().await.unwrap(), Some(target), "what is told is what is published");
     }
@@ -255,16 +268,16 @@ pub async fn of_many_first_activations_one_is_and_its_body_stands<S: Store>(t: F
     let a = jostled(&t).await;
     let sealed: Vec<Bytes> = (0..16).map(|node| Bytes::from(format!("sealed by {node}"))).collect();
     let told = join_all(sealed.iter().enumerate().map(async |(node, sealed)| {
-        let proposal = Proposal { origin: origin(&format!("n{node}")), ..only_first("cfg-1") };
+        let proposal = ActivationProposal { origin: origin(&format!("n{node}")), ..only_first("cfg-1") };
         a.activate(&proposal, sealed.clone(), FIRST.parse().unwrap()).await.expect("a definite answer")
     }))
     .await;
-    let won: Vec<usize> = (0..16).filter(|node| matches!(&told[*node], Activation::Activated(_))).collect();
+    let won: Vec<usize> = (0..16).filter(|node| matches!(&told[*node], ActivationAnswer::Activated(_))).collect();
     let [won] = won[..] else { panic!("{won:?} won") };
-    let Activation::Activated(target) = &told[won] else { unreachable!("it won") };
+    let ActivationAnswer::Activated(target) = &told[won] else { unreachable!("it won") };
     assert_eq!(target.origin.author, format!("n{won}"));
     for (node, told) in told.iter().enumerate() {
-        assert!(node == won || *told == Activation::Conflict(target.clone()), "{node}: {told:?}");
+        assert!(node == won || *told == ActivationAnswer::Conflict(target.clone()), "{node}: {told:?}");
     }
     stands(&t, target, &sealed[won]).await;
 }
@@ -276,16 +289,17 @@ pub async fn of_many_at_once_each_has_an_epoch_of_its_own<S: Store>(t: Fixture<S
     activated(&a, &proposal("cfg-0")).await;
     let names: Vec<String> = (1..13).map(|i| format!("cfg-{i}")).collect();
     let told = join_all(names.iter().map(async |name| activate(&a, &expecting(name, "cfg-0")).await.unwrap())).await;
-    let mut won: Vec<Target> = Vec::new();
+    let mut won: Vec<ActiveRevision> = Vec::new();
     for told in &told {
         match told {
-            Activation::Activated(target) => won.push(target.clone()),
-            Activation::Conflict(target) => assert_ne!(target.revision, "cfg-0"),
+            ActivationAnswer::Activated(target) => won.push(target.clone()),
+            ActivationAnswer::Conflict(target) => assert_ne!(target.revision, "cfg-0"),
         }
     }
     let [first] = &won[..] else { panic!("{won:?}") };
     stands(&t, first, &body(&first.revision)).await;
-    let mut told: Vec<Target> = join_all(names.iter().map(async |name| activated(&a, &proposal(name)).await)).await;
+    let mut told: Vec<ActiveRevision> =
+        join_all(names.iter().map(async |name| activated(&a, &proposal(name)).await)).await;
     told.sort_by_key(|target| target.epoch);
     for pair in told.windows(2) {
         assert!(pair[0].epoch < pair[1].epoch, "{pair:?}");
@@ -310,11 +324,11 @@ pub async fn a_pointer_is_never_read_without_its_body<S: Store>(t: Fixture<S>) {
                     assert!(target.epoch >= epoch, "{} after {epoch}", target.epoch);
                     epoch = target.epoch;
                     match a.payload(&target.revision).await.expect("a definite answer") {
-                        Payload::Body(bytes) => {
+                        RevisionBody::Body(bytes) => {
                             assert_eq!(bytes, body(&target.revision));
                             read += 1;
                         }
-                        Payload::NotCurrent(other) => assert!(other.expect("a pointer").epoch > epoch),
+                        RevisionBody::NotCurrent(other) => assert!(other.expect("a pointer").epoch > epoch),
                     }
                 }
                 read
@@ -334,11 +348,15 @@ pub async fn a_pointer_is_never_read_without_its_body<S: Store>(t: Fixture<S>) {
 }
 
 /// Injects the fault into calls of this verb whose key has this prefix.
-fn befalls(verb: Verb, about: &'static str, fault: Fault) -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
+fn befalls(
+    verb: BucketVerb,
+    about: &'static str,
+    fault: Fault,
+) -> impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static {
     move |call| if call.verb == verb && call.about.starts_with(about) { fault } else { Fault::None }
 }
 
-fn unknown(told: Result<Activation, Error>) -> Unknown {
+fn unknown(told: Result<ActivationAnswer, Error>) -> Unknown {
     let unknown = told.unwrap_err().unknown().cloned().expect("unknown");
     assert_eq!((unknown.op, &*unknown.resource), ("activate", "cfg-2"), "{unknown}");
     unknown
@@ -347,14 +365,14 @@ fn unknown(told: Result<Activation, Error>) -> Unknown {
 /// An activation without the pointer or its body fails. A pointer write in doubt has its body. The next activation cleans
 /// up.
 pub async fn an_activation_without_an_answer_may_land_and_has_its_body<S: Store>(t: Fixture<S>) {
-    let (faulty, b) = (Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None), bucket(&t).await);
+    let (faulty, b) = (FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None), bucket(&t).await);
     let f = on(&t, &faulty).await;
     for (verb, about, fault, landing, lands) in [
-        (Verb::Read, "pointer", Fault::DropRequest, Landing::Settled, false),
-        (Verb::Put, "body.", Fault::DropRequest, Landing::Settled, false),
-        (Verb::Put, "body.", Fault::DropReply, Landing::Settled, false),
-        (Verb::Put, "pointer", Fault::DropRequest, Landing::InFlight, false),
-        (Verb::Put, "pointer", Fault::DropReply, Landing::InFlight, true),
+        (BucketVerb::Read, "pointer", Fault::DropRequest, Landing::Settled, false),
+        (BucketVerb::Put, "body.", Fault::DropRequest, Landing::Settled, false),
+        (BucketVerb::Put, "body.", Fault::DropReply, Landing::Settled, false),
+        (BucketVerb::Put, "pointer", Fault::DropRequest, Landing::InFlight, false),
+        (BucketVerb::Put, "pointer", Fault::DropReply, Landing::InFlight, true),
     ] {
         let first = activated(&f, &proposal("cfg-1")).await;
         stands(&t, &first, &body("cfg-1")).await;
@@ -364,10 +382,10 @@ pub async fn an_activation_without_an_answer_may_land_and_has_its_body<S: Store>
         let target = f.target().await.unwrap().expect("a pointer");
         assert_eq!(target.revision, if lands { "cfg-2" } else { "cfg-1" }, "{verb:?} {about} {fault:?}");
         assert_eq!(target.epoch > first.epoch, lands);
-        assert_eq!(f.payload(&target.revision).await.unwrap(), Payload::Body(body(&target.revision)));
+        assert_eq!(f.payload(&target.revision).await.unwrap(), RevisionBody::Body(body(&target.revision)));
         if lands {
             // A retry with the same expectation conflicts with its own first write.
-            assert_eq!(activate(&f, &expecting("cfg-2", "cfg-1")).await.unwrap(), Activation::Conflict(target));
+            assert_eq!(activate(&f, &expecting("cfg-2", "cfg-1")).await.unwrap(), ActivationAnswer::Conflict(target));
         }
     }
     assert!(kept(&b).await.len() > 1, "the last leaves what it replaced");
@@ -377,19 +395,19 @@ pub async fn an_activation_without_an_answer_may_land_and_has_its_body<S: Store>
 
 /// A pointer write that arrives late finds its body. One that was overtaken is rejected and leaves nothing behind.
 pub async fn a_late_pointer_has_its_body_or_does_not_land<S: Store>(t: Fixture<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let (f, a) = (on(&t, &faulty).await, Arc::new(activations(&t).await));
     for overtaken in [false, true] {
         let first = activated(&f, &proposal("cfg-1")).await;
         let third = Arc::new(Mutex::new(None));
         let (meanwhile, over, stands_yet) = (a.clone(), third.clone(), first.clone());
         faulty.choose(move |call| {
-            if call.verb != Verb::Put || !call.about.starts_with("pointer") {
+            if call.verb != BucketVerb::Put || !call.about.starts_with("pointer") {
                 return Fault::None;
             }
             before_it_goes_on(async {
                 assert_eq!(meanwhile.target().await.unwrap().as_ref(), Some(&stands_yet), "not yet");
-                assert_eq!(meanwhile.payload("cfg-1").await.unwrap(), Payload::Body(body("cfg-1")));
+                assert_eq!(meanwhile.payload("cfg-1").await.unwrap(), RevisionBody::Body(body("cfg-1")));
                 if overtaken {
                     *over.lock() = Some(activated(&meanwhile, &expecting("cfg-3", "cfg-1")).await);
                 }
@@ -405,38 +423,38 @@ pub async fn a_late_pointer_has_its_body_or_does_not_land<S: Store>(t: Fixture<S
         } else {
             let target = f.target().await.unwrap().expect("a pointer");
             assert!(target.revision == "cfg-2" && target.epoch > first.epoch, "{target:?}");
-            assert_eq!(f.payload("cfg-2").await.unwrap(), Payload::Body(body("cfg-2")));
+            assert_eq!(f.payload("cfg-2").await.unwrap(), RevisionBody::Body(body("cfg-2")));
         }
     }
 }
 
 /// A failed cleanup of old bodies does not fail the activation. The next one cleans up.
 pub async fn what_is_not_erased_is_left_to_the_next<S: Store>(t: Fixture<S>) {
-    let (faulty, b) = (Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None), bucket(&t).await);
+    let (faulty, b) = (FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None), bucket(&t).await);
     let f = on(&t, &faulty).await;
     activated(&f, &proposal("cfg-0")).await;
     for (verb, fault) in [
-        (Verb::Index, Fault::DropRequest),
-        (Verb::Index, Fault::Delay(Duration::from_secs(60))),
-        (Verb::Purge, Fault::DropRequest),
-        (Verb::Purge, Fault::Delay(Duration::from_secs(60))),
+        (BucketVerb::Index, Fault::DropRequest),
+        (BucketVerb::Index, Fault::Delay(Duration::from_secs(60))),
+        (BucketVerb::Purge, Fault::DropRequest),
+        (BucketVerb::Purge, Fault::Delay(Duration::from_secs(60))),
     ] {
         faulty.choose(befalls(verb, "", fault));
         let before = kept(&b).await.len();
         let target = activated(&f, &proposal("cfg-1")).await;
         assert_eq!(kept(&b).await.len(), before + 1, "{verb:?} {fault:?}");
         assert_eq!(f.target().await.unwrap(), Some(target));
-        assert_eq!(f.payload("cfg-1").await.unwrap(), Payload::Body(body("cfg-1")));
+        assert_eq!(f.payload("cfg-1").await.unwrap(), RevisionBody::Body(body("cfg-1")));
     }
     // Another attempt writes its body after the pointer moved. The cleanup runs later and must spare that body.
     let before = f.target().await.unwrap().expect("a pointer").epoch;
     let below = b.clone();
     faulty.choose(move |call| {
-        if call.verb == Verb::Index {
+        if call.verb == BucketVerb::Index {
             before_it_goes_on(async {
                 let moved = below.get(&pointer_key()).await.unwrap().expect("a pointer").revision;
                 assert!(moved > before, "the pointer moves first");
-                stored(&below, &body_key("cfg-2", "f").unwrap(), Write::Value(body("cfg-2"))).await;
+                stored(&below, &body_key("cfg-2", "f").unwrap(), WriteContent::Value(body("cfg-2"))).await;
             });
         }
         Fault::None
@@ -449,18 +467,19 @@ pub async fn what_is_not_erased_is_left_to_the_next<S: Store>(t: Fixture<S>) {
     assert_eq!(pointer.revision, target.epoch);
     let record = PointerRecord::decode(&pointer.value.unwrap()).unwrap();
     let record = PointerRecord { revision: "cfg-2".to_owned(), attempt: "f".to_owned(), ..record };
-    let put = b.put(&pointer_key(), Write::Value(record.encode()), Expect::At(target.epoch)).await.unwrap();
-    assert!(matches!(put, Put::Stored(_)));
-    assert_eq!(f.payload("cfg-2").await.unwrap(), Payload::Body(body("cfg-2")));
+    let put =
+        b.put(&pointer_key(), WriteContent::Value(record.encode()), ExpectedRevision::At(target.epoch)).await.unwrap();
+    assert!(matches!(put, PutAnswer::Stored(_)));
+    assert_eq!(f.payload("cfg-2").await.unwrap(), RevisionBody::Body(body("cfg-2")));
     let last = activated(&f, &proposal("cfg-3")).await;
     stands(&t, &last, &body("cfg-3")).await;
 }
 
 /// A stale replica moves no pointer and hides no body.
 pub async fn the_past_moves_no_pointer<S: Store>(t: Fixture<S>) {
-    let (a, faulty) = (activations(&t).await, Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None));
+    let (a, faulty) = (activations(&t).await, FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None));
     let f = on(&t, &faulty).await;
-    let behind = |verb: Verb, about: &'static str, fault: Fault, mut times: usize| {
+    let behind = |verb: BucketVerb, about: &'static str, fault: Fault, mut times: usize| {
         faulty.choose(move |call| {
             let hit = call.verb == verb && call.about.starts_with(about) && times > 0;
             times -= usize::from(hit);
@@ -474,28 +493,28 @@ pub async fn the_past_moves_no_pointer<S: Store>(t: Fixture<S>) {
     f.target().await.unwrap();
     for times in [1, 3] {
         for (fault, proposal) in [(Fault::Stale, expecting("cfg-3", "cfg-1")), (Fault::Before, only_first("cfg-3"))] {
-            behind(Verb::Read, "pointer", fault, times);
+            behind(BucketVerb::Read, "pointer", fault, times);
             assert_eq!(
                 activate(&f, &proposal).await.unwrap(),
-                Activation::Conflict(second.clone()),
+                ActivationAnswer::Conflict(second.clone()),
                 "{times} {fault:?}"
             );
             stands(&t, &second, &body("cfg-2")).await;
         }
-        behind(Verb::Read, "pointer", Fault::Stale, times);
-        assert_eq!(f.payload("cfg-1").await.unwrap(), Payload::NotCurrent(Some(second.clone())));
-        behind(Verb::Read, "body.", Fault::Before, times);
-        assert_eq!(f.payload("cfg-2").await.unwrap(), Payload::Body(body("cfg-2")));
+        behind(BucketVerb::Read, "pointer", Fault::Stale, times);
+        assert_eq!(f.payload("cfg-1").await.unwrap(), RevisionBody::NotCurrent(Some(second.clone())));
+        behind(BucketVerb::Read, "body.", Fault::Before, times);
+        assert_eq!(f.payload("cfg-2").await.unwrap(), RevisionBody::Body(body("cfg-2")));
     }
-    behind(Verb::Read, "pointer", Fault::Stale, usize::MAX);
+    behind(BucketVerb::Read, "pointer", Fault::Stale, usize::MAX);
     assert_eq!(f.target().await.unwrap().as_ref(), Some(&second));
-    assert_eq!(activate(&f, &expecting("cfg-2", "cfg-1")).await.unwrap(), Activation::Conflict(second.clone()));
+    assert_eq!(activate(&f, &expecting("cfg-2", "cfg-1")).await.unwrap(), ActivationAnswer::Conflict(second.clone()));
     // Every reply predates the pointer, as if there were none.
-    behind(Verb::Read, "pointer", Fault::Before, usize::MAX);
+    behind(BucketVerb::Read, "pointer", Fault::Before, usize::MAX);
     assert_eq!(f.target().await.unwrap().as_ref(), Some(&second));
     stands(&t, &second, &body("cfg-2")).await;
     // An activation that first reads a stale pointer retries, and replaces the current one.
-    behind(Verb::Read, "pointer", Fault::Stale, 2);
+    behind(BucketVerb::Read, "pointer", Fault::Stale, 2);
     let third = activated(&f, &proposal("cfg-3")).await;
     assert!(third.activated_at > second.activated_at);
     stands(&t, &third, &body("cfg-3")).await;
@@ -508,7 +527,7 @@ pub async fn an_unreadable_pointer_is_unknown_and_stays<S: Store>(t: Fixture<S>)
     let whole = b.get(&pointer_key()).await.unwrap().unwrap().value.unwrap();
     let nobody = String::from_utf8(whole.to_vec()).unwrap().replace("operator", "");
     for broken in [Bytes::from("garbage"), Bytes::new(), nobody.into()] {
-        let revision = stored(&b, &pointer_key(), Write::Value(broken)).await;
+        let revision = stored(&b, &pointer_key(), WriteContent::Value(broken)).await;
         for doubt in [
             unknown(activate(&a, &proposal("cfg-2")).await),
             a.target().await.unwrap_err(),
@@ -520,10 +539,10 @@ pub async fn an_unreadable_pointer_is_unknown_and_stays<S: Store>(t: Fixture<S>)
         assert_eq!(b.get(&pointer_key()).await.unwrap().unwrap().revision, revision);
         assert_eq!(kept(&b).await.len(), 1, "no body was written");
     }
-    let corrected = stored(&b, &pointer_key(), Write::Value(whole)).await;
-    stands(&t, &Target { epoch: corrected, ..first }, &body("cfg-2")).await;
+    let corrected = stored(&b, &pointer_key(), WriteContent::Value(whole)).await;
+    stands(&t, &ActiveRevision { epoch: corrected, ..first }, &body("cfg-2")).await;
     for fault in [Fault::DropRequest, Fault::DropReply] {
-        let f = on(&t, &Faulty::new(t.store.clone(), t.env.clone(), move |_| fault)).await;
+        let f = on(&t, &FaultyStore::new(t.store.clone(), t.env.clone(), move |_| fault)).await;
         assert_eq!(f.target().await.unwrap_err().op, "target");
         assert_eq!(f.payload("cfg-2").await.unwrap_err().op, "payload");
     }
@@ -543,14 +562,14 @@ pub async fn current_revision_under_faults_is_its_activators_and_has_a_body<S: S
     let (mut lost, mut unknown) = (HashSet::new(), 0);
     for round in 0..12 {
         let draws = Env::seeded(round);
-        let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
+        let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
             let wait = Duration::from_millis(draws.below(40));
             match (call.verb, draws.below(12)) {
-                (Verb::Put, 0) => Fault::Refused,
-                (Verb::Put, 1) => Fault::RefusedEarly(wait),
-                (Verb::Put, 2) => Fault::RefusedAsNewer,
-                (Verb::Put, 3) => Fault::Late(wait),
-                (Verb::Put, 4) => Fault::DropReply,
+                (BucketVerb::Put, 0) => Fault::Refused,
+                (BucketVerb::Put, 1) => Fault::RefusedEarly(wait),
+                (BucketVerb::Put, 2) => Fault::RefusedAsNewer,
+                (BucketVerb::Put, 3) => Fault::Late(wait),
+                (BucketVerb::Put, 4) => Fault::DropReply,
                 _ => Fault::None,
             }
         });
@@ -562,8 +581,8 @@ pub async fn current_revision_under_faults_is_its_activators_and_has_a_body<S: S
         }));
         for (revision, told) in revisions.iter().zip(told.await) {
             match told {
-                Ok(Activation::Activated(_)) => {}
-                Ok(Activation::Conflict(_)) => drop(lost.insert(revision.clone())),
+                Ok(ActivationAnswer::Activated(_)) => {}
+                Ok(ActivationAnswer::Conflict(_)) => drop(lost.insert(revision.clone())),
                 Err(_) => unknown += 1,
             }
         }
@@ -576,7 +595,7 @@ pub async fn current_revision_under_faults_is_its_activators_and_has_a_body<S: S
         );
         assert_eq!(
             a.payload(&current.revision).await.unwrap(),
-            Payload::Body(body(&current.revision)),
+            RevisionBody::Body(body(&current.revision)),
             "round {round}"
         );
     }

@@ -4,17 +4,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::Cause;
-use coordproto::record::config::{Origin, Proposal};
-use coordproto::record::kept::{EarlierActivation, Keep, KeptRecord, Trial, TrialRecord};
-use coordproto::record::secret::Sealed;
-use engine::slots::config::{Activation, Activations, Payload};
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
+use coordproto::record::secret::SealedValue;
+use crewlet_state::slots::revisions::Revisions;
+use engine::slots::config::{ActivationAnswer, Activations, RevisionBody};
 use engine::store::Store;
+use nodeproto::record::kept::{EarlierActivation, Keep, KeptRecord, Trial, TrialRecord};
 
 use crate::Fixture;
 
-fn origin() -> Origin {
+fn origin() -> RevisionOrigin {
     let created_at = "2026-01-02T03:04:05Z".parse().expect("an instant");
-    Origin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at }
+    RevisionOrigin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at }
 }
 
 fn copy(revision: &str, epoch: u64) -> KeptRecord {
@@ -23,7 +24,11 @@ fn copy(revision: &str, epoch: u64) -> KeptRecord {
     KeptRecord { was, body: format!("sealed {revision}").into() }
 }
 
-async fn open<S: Store>(t: &Fixture<S>) -> Activations<S> {
+async fn open<S: Store>(t: &Fixture<S>) -> Revisions<S> {
+    Revisions::open(&t.store, &t.settings(), activations(t).await).await.expect("the bucket opens")
+}
+
+async fn activations<S: Store>(t: &Fixture<S>) -> Activations<S> {
     Activations::open(&t.store, &t.settings()).await.expect("the bucket opens")
 }
 
@@ -47,9 +52,9 @@ pub async fn copies_outlive_activations<S: Store>(t: Fixture<S>) {
     }
     let mut epoch = 0;
     for revision in ["cfg-1", "cfg-2"] {
-        let proposal = Proposal::new(revision, origin());
-        let Activation::Activated(target) =
-            config.activate(&proposal, "body".into(), origin().created_at).await.unwrap()
+        let proposal = ActivationProposal::new(revision, origin());
+        let ActivationAnswer::Activated(target) =
+            activations(&t).await.activate(&proposal, "body".into(), origin().created_at).await.unwrap()
         else {
             panic!("no other node activates")
         };
@@ -68,7 +73,7 @@ pub async fn copies_outlive_activations<S: Store>(t: Fixture<S>) {
 }
 
 fn trial(revision: &str, state: Trial) -> TrialRecord {
-    TrialRecord { revision: revision.into(), state, content: Sealed::new("digest").expect("it is not empty") }
+    TrialRecord { revision: revision.into(), state, content: SealedValue::new("digest").expect("it is not empty") }
 }
 
 /// The age counts from the write, whichever node asks.
@@ -103,24 +108,28 @@ pub async fn resealed_bodies_keep_their_epoch<S: Store>(t: Fixture<S>) {
     let config = open(&t).await;
     assert_eq!(config.sealed_bodies().await.unwrap(), []);
     config.keep(Keep::Proven, &copy("cfg-0", 1)).await.unwrap();
-    let proposal = Proposal::new("cfg-1", origin());
-    let _activated = config.activate(&proposal, "sealed cfg-1".into(), origin().created_at).await.unwrap();
-    let (target, keys) = (config.target().await.unwrap(), config.sealed_bodies().await.unwrap());
+    let proposal = ActivationProposal::new("cfg-1", origin());
+    let _activated =
+        activations(&t).await.activate(&proposal, "sealed cfg-1".into(), origin().created_at).await.unwrap();
+    let (target, keys) = (activations(&t).await.target().await.unwrap(), config.sealed_bodies().await.unwrap());
     assert_eq!(keys.len(), 2);
     let anew = |body: &Bytes| Ok(body.strip_prefix(b"sealed").map(|rest| [b"anew", rest].concat().into()));
     for key in &keys {
         assert!(config.reseal(key, anew).await.unwrap());
         assert!(!config.reseal(key, anew).await.unwrap(), "it is sealed anew already");
     }
-    assert_eq!(config.target().await.unwrap(), target);
-    assert_eq!(config.payload("cfg-1").await.unwrap(), Payload::Body("anew cfg-1".into()));
+    assert_eq!(activations(&t).await.target().await.unwrap(), target);
+    assert_eq!(activations(&t).await.payload("cfg-1").await.unwrap(), RevisionBody::Body("anew cfg-1".into()));
     let kept = config.kept(Keep::Proven).await.unwrap().unwrap();
     assert_eq!((kept.was, &*kept.body), (copy("cfg-0", 1).was, &b"anew cfg-0"[..]));
     let refused = config.reseal(&keys[0], |_| Err(Cause::undecodable("no such key"))).await.unwrap_err();
     assert!(refused.to_string().contains("no such key"), "{refused}");
 
     // A deleted body does not return.
-    let _activated =
-        config.activate(&Proposal::new("cfg-2", origin()), "sealed cfg-2".into(), origin().created_at).await.unwrap();
+    let _activated = activations(&t)
+        .await
+        .activate(&ActivationProposal::new("cfg-2", origin()), "sealed cfg-2".into(), origin().created_at)
+        .await
+        .unwrap();
     assert!(!config.reseal(&keys[0], |_| Ok(Some("late".into()))).await.unwrap());
 }

@@ -8,10 +8,10 @@ use coordproto::answer::{Cause, Landing};
 use coordproto::record::cooldown::{CAP, Credential};
 use coordproto::slot::COOLDOWNS;
 use engine::safe_default::OrSafeDefault;
-use engine::slots::cooldowns::{Cooldowns, Cooling};
-use engine::store::counting::{Calls, Counting};
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::{Bucket, Expect, Put, Store, Write};
+use engine::slots::cooldowns::{Cooldowns, CoolingCredential};
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use jiff::{SignedDuration, Timestamp};
@@ -36,19 +36,19 @@ fn credential(entry: &str, secret: &str) -> Credential {
     Credential::new(entry, secret.as_bytes()).expect("a good entry")
 }
 
-fn cooling(credential: &Credential, until: i64) -> Cooling {
-    Cooling { credential: credential.clone(), until: at(until) }
+fn cooling(credential: &Credential, until: i64) -> CoolingCredential {
+    CoolingCredential { credential: credential.clone(), until: at(until) }
 }
 
 /// Every node sees a reported cooldown until it ends. The later of two instants stays, whichever was written first.
 pub async fn the_later_instant_stays<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let (c, peer) = (cooldowns_on(&t, &store).await, cooldowns(&t).await);
     let fast = credential("fast", "sk-1");
     assert_eq!(peer.active(at(0)).await.unwrap(), []);
     store.take();
     assert_eq!(c.report(&fast, at(60)).await.unwrap(), at(60));
-    t.costs(store.take(), Calls { put: 1, ..Calls::default() });
+    t.costs(store.take(), RequestCounts { put: 1, ..RequestCounts::default() });
     t.lists([cooling(&fast, 60)], || async { peer.active(at(0)).await.unwrap() }).await;
     assert_eq!(c.report(&fast, at(3600)).await.unwrap(), at(3600), "it is extended");
     for earlier in [0, 60, 3599, 3600] {
@@ -108,7 +108,10 @@ pub async fn of_many_instants_the_latest_stays<S: Store>(t: Fixture<S>) {
         t.lists([cooling(&fast, 75)], || async { nodes[0].active(at(74)).await.unwrap() }).await;
         // Ends the cooldown before the next round.
         let b = bucket(&t, &COOLDOWNS).await;
-        assert!(matches!(b.put(fast.key(), Write::Removal, Expect::Any).await.unwrap(), Put::Stored(_)));
+        assert!(matches!(
+            b.put(fast.key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap(),
+            PutAnswer::Stored(_)
+        ));
     }
 }
 
@@ -143,7 +146,7 @@ pub async fn without_an_answer_every_cooldown_holds<S: Store>(t: Fixture<S>) {
         let told = c.active(at(0)).await.or_safe_default();
         assert_eq!(told.contains(&cooling(&fast, 60)), landed, "{fault:?}");
         assert_eq!(c.report(&fast, at(30)).await.unwrap(), at(if landed { 60 } else { 30 }), "{fault:?}");
-        let unread = cooldowns_on(&t, &failing_at(&t, Verb::Read, fault)).await;
+        let unread = cooldowns_on(&t, &failing_at(&t, BucketVerb::Read, fault)).await;
         assert_unknown(unread.report(&fast, at(90)).await, "report", Landing::InFlight);
     }
 }
@@ -151,7 +154,7 @@ pub async fn without_an_answer_every_cooldown_holds<S: Store>(t: Fixture<S>) {
 /// A report that began is completed although its caller was cancelled. It stays within its time limit.
 pub async fn a_word_is_told_to_the_end_and_in_time<S: Store>(t: Fixture<S>) {
     let c = cooldowns(&t).await;
-    let slow = |wait| failing_at(&t, Verb::Put, Fault::Delay(wait));
+    let slow = |wait| failing_at(&t, BucketVerb::Put, Fault::Delay(wait));
     let fast = credential("fast", "sk-1");
     let f = cooldowns_on(&t, &slow(Duration::from_millis(50))).await;
     let told = eventually(&t.env, "the others are told", || async {
@@ -170,9 +173,9 @@ pub async fn a_word_is_told_to_the_end_and_in_time<S: Store>(t: Fixture<S>) {
 pub async fn the_past_shortens_no_cooldown<S: Store>(t: Fixture<S>) {
     let behind = Arc::new(AtomicUsize::new(0));
     let left = behind.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
         let take = |n: usize| n.checked_sub(1);
-        let stale = matches!(call.verb, Verb::Read | Verb::Copy)
+        let stale = matches!(call.verb, BucketVerb::Read | BucketVerb::Copy)
             && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });

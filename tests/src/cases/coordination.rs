@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use coordproto::answer::Landing;
-use engine::coordination::Options;
+use engine::coordination::CoordinationOptions;
 use engine::coordination::keeper::Lease;
 use engine::env::Env;
 use engine::slots::buckets::Buckets;
 use engine::store::Store;
-use engine::store::counting::Calls;
-use engine::store::faulty::{Fault, Faulty};
+use engine::store::counting::RequestCounts;
+use engine::store::faulty::{Fault, FaultyStore};
 use engine::{Acquire, Coordination, Error, Refusal, Request};
 use futures_util::future::{join, join_all};
 use serde_json::json;
@@ -25,7 +25,7 @@ pub(super) async fn node<S: Store>(t: &Fixture<S>, name: &str) -> Coordination<B
 
 async fn node_on<S: Store>(t: &Fixture<impl Store>, store: &S, name: &str) -> Coordination<Buckets<S>> {
     let (prefix, replicas) = (t.prefix.clone(), t.replicas);
-    let options = Options { node: Some(name.to_owned()), prefix, replicas, lease_ttl: TTL };
+    let options = CoordinationOptions { node: Some(name.to_owned()), prefix, replicas, lease_ttl: TTL };
     Coordination::open(t.env.clone(), store, options).await.expect("the buckets open")
 }
 
@@ -103,7 +103,7 @@ pub async fn many_leases_under_a_presence_must_be_seats<S: Store>(t: Fixture<S>)
 
 /// The caller never sees these leases, so they must not stay held for their TTL.
 pub async fn dropped_call_for_many_leases_releases_those_it_got<S: Store>(t: Fixture<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |call| match call.about {
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |call| match call.about {
         "lock.slow" => Fault::Delay(Duration::from_secs(600)),
         _ => Fault::None,
     });
@@ -124,7 +124,7 @@ pub async fn wait_for_a_free_lock_takes_one_write<S: Store>(t: Fixture<S>) {
     for _ in 0..2 {
         calls.take();
         let lease = one.wait_for("lock:a", Duration::from_secs(600)).await.unwrap();
-        t.costs(calls.take(), Calls { put: 1, ..Calls::default() });
+        t.costs(calls.take(), RequestCounts { put: 1, ..RequestCounts::default() });
         assert!(lease.token() > last_token);
         last_token = lease.token();
         assert!(lease.release().await.unwrap());
@@ -162,7 +162,7 @@ pub async fn second_task_of_a_process_is_refused<S: Store>(t: Fixture<S>) {
 
 /// When the brokers stop replying, the holder learns of the loss before another node can get the lease.
 pub async fn lost_resolves_in_time_when_the_store_is_silent<S: Store>(t: Fixture<S>) {
-    let store = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let (one, other) = (node_on(&t, &store, "n1").await, node(&t, "n2").await);
     let lease = held(&one, "seat:a").await;
     store.choose(|_| Fault::DropRequest);
@@ -241,7 +241,7 @@ pub async fn lease_after_a_leap_of_the_clock_is_renewed_at_once<S: Store>(t: Fix
 /// Two loops of a node share one read of the names.
 pub async fn recent_names_repeat_the_last_read_of_their_class_for_a_time<S: Store>(t: Fixture<S>) {
     let (prefix, replicas, hour) = (t.prefix.clone(), t.replicas, Duration::from_secs(3600));
-    let options = Options { node: Some("n1".to_owned()), prefix, replicas, lease_ttl: hour };
+    let options = CoordinationOptions { node: Some("n1".to_owned()), prefix, replicas, lease_ttl: hour };
     let node = Coordination::open(t.env.clone(), &t.store, options).await.expect("the buckets open");
     let recent = async |class: &str, within: Duration| node.recent_names(class, within).await.unwrap().len();
     assert!(node.names("seat").await.unwrap().is_empty());

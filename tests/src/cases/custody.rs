@@ -2,9 +2,9 @@
 
 use coordproto::slot::CUSTODY;
 use engine::safe_default::OrSafeDefault;
-use engine::slots::custody::{Copy, Custody};
+use engine::slots::custody::{Custody, CustodyAnswer};
 use engine::store::Store;
-use engine::store::counting::Counting;
+use engine::store::counting::CountingStore;
 use engine::store::faulty::Fault;
 use futures_util::future::join_all;
 
@@ -18,9 +18,9 @@ async fn custody<S: Store, T: Store>(t: &Fixture<T>, store: &S) -> Custody<S> {
 /// The node that keeps a batch, after a claim by `node`.
 async fn keeper<S: Store>(custody: &Custody<S>, batch: &str, node: &str) -> String {
     match custody.claim(batch, node).await.expect("a definite answer") {
-        Copy::Keep => node.to_owned(),
-        Copy::Delete(keeper) => keeper,
-        Copy::KeepAndAskAgain => panic!("the answer is known"),
+        CustodyAnswer::Keep => node.to_owned(),
+        CustodyAnswer::Delete(keeper) => keeper,
+        CustodyAnswer::KeepAndAskAgain => panic!("the answer is known"),
     }
 }
 
@@ -50,7 +50,7 @@ pub async fn of_many_who_claim_a_batch_all_are_told_one_keeper<S: Store>(t: Fixt
 
 /// An empty batch or node name is refused before any request.
 pub async fn custody_of_nothing_is_refused<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let c = custody(&t, &store).await;
     store.take();
     for (batch, node, what) in [("", "n1", "batch"), ("b", "", "node"), (&*"a".repeat(2000), "n1", "batch")] {
@@ -65,7 +65,11 @@ pub async fn without_an_answer_nobody_is_told_a_keeper<S: Store>(t: Fixture<S>) 
     for (batch, fault, keeps) in [("lost", Fault::DropRequest, "n2"), ("landed", Fault::DropReply, "n1")] {
         let unanswered = custody(&t, &faulty(&t, fault)).await.claim(batch, "n1").await;
         may_land(unanswered.clone());
-        assert_eq!(unanswered.or_safe_default().unwrap(), Copy::KeepAndAskAgain, "its copy may be the only one");
+        assert_eq!(
+            unanswered.or_safe_default().unwrap(),
+            CustodyAnswer::KeepAndAskAgain,
+            "its copy may be the only one"
+        );
         for node in ["n2", "n1"] {
             assert_eq!(keeper(&c, batch, node).await, keeps);
         }

@@ -8,9 +8,9 @@ use coordproto::answer::Landing;
 use coordproto::record::claim;
 use coordproto::slot::CLAIMS;
 use engine::safe_default::OrSafeDefault;
-use engine::slots::deliveries::{Attempt, Delivery, DeliveryClaims};
-use engine::store::counting::{Calls, Counting};
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::slots::deliveries::{DeliveryAttempt, DeliveryClaim, DeliveryClaims};
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, BucketSpec, Store};
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, StreamExt};
@@ -34,36 +34,36 @@ fn at(seconds: i64) -> Timestamp {
     began + SignedDuration::from_secs(seconds)
 }
 
-fn attempt<S: Store>(claims: &DeliveryClaims<S>, id: &str) -> Attempt {
+fn attempt<S: Store>(claims: &DeliveryClaims<S>, id: &str) -> DeliveryAttempt {
     claims.attempt("slack", id).expect("a good id")
 }
 
-async fn claim<S: Store>(claims: &DeliveryClaims<S>, attempt: &Attempt, seconds: i64) -> Delivery {
+async fn claim<S: Store>(claims: &DeliveryClaims<S>, attempt: &DeliveryAttempt, seconds: i64) -> DeliveryClaim {
     claims.claim(attempt, MINUTE, at(seconds)).await.expect("a definite answer")
 }
 
-fn seen(until: i64) -> Delivery {
-    Delivery::Seen { until: at(until) }
+fn seen(until: i64) -> DeliveryClaim {
+    DeliveryClaim::Seen { until: at(until) }
 }
 
 /// The first node to claim a delivery handles it, and the others learn until when. Sources have separate ids.
 pub async fn a_delivery_is_first_once<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let c = claims_on(&t, &store).await;
     let (one, other) = (attempt(&c, "x1"), attempt(&c, "x1"));
     store.take();
-    assert_eq!(claim(&c, &one, 0).await, Delivery::First);
-    t.costs(store.take(), Calls { put: 1, ..Calls::default() });
+    assert_eq!(claim(&c, &one, 0).await, DeliveryClaim::First);
+    t.costs(store.take(), RequestCounts { put: 1, ..RequestCounts::default() });
     assert_eq!(claim(&c, &other, 1).await, seen(60));
-    t.costs(store.take(), Calls { put: 1, read: 1, ..Calls::default() });
-    assert_eq!(claim(&c, &one, 2).await, Delivery::First, "asked again it is told the same");
+    t.costs(store.take(), RequestCounts { put: 1, read: 1, ..RequestCounts::default() });
+    assert_eq!(claim(&c, &one, 2).await, DeliveryClaim::First, "asked again it is told the same");
     assert_eq!(claim(&c, &other, 59).await, seen(60), "and that moves no deadline");
-    assert_eq!(claim(&c, &attempt(&c, "x2"), 0).await, Delivery::First);
+    assert_eq!(claim(&c, &attempt(&c, "x2"), 0).await, DeliveryClaim::First);
     let elsewhere = c.attempt("github", "x1").unwrap();
-    assert_eq!(claim(&c, &elsewhere, 0).await, Delivery::First);
+    assert_eq!(claim(&c, &elsewhere, 0).await, DeliveryClaim::First);
     for (source, id) in [("a|b", "c"), ("a", "b|c"), ("a", "b.c"), ("a b", "*"), ("é", ">")] {
         let awkward = c.attempt(source, id).unwrap();
-        assert_eq!(claim(&c, &awkward, 0).await, Delivery::First, "{source} {id}");
+        assert_eq!(claim(&c, &awkward, 0).await, DeliveryClaim::First, "{source} {id}");
         let again = c.attempt(source, id).unwrap();
         assert_eq!(claim(&c, &again, 0).await, seen(60), "{source} {id}");
     }
@@ -73,14 +73,14 @@ pub async fn a_delivery_is_first_once<S: Store>(t: Fixture<S>) {
 pub async fn a_claim_lapses_at_its_own_deadline<S: Store>(t: Fixture<S>) {
     let c = claims(&t).await;
     let (short, long) = (attempt(&c, "short"), attempt(&c, "long"));
-    assert_eq!(c.claim(&short, 5 * MINUTE, at(0)).await.unwrap(), Delivery::First);
-    assert_eq!(c.claim(&long, 30 * MINUTE, at(0)).await.unwrap(), Delivery::First);
+    assert_eq!(c.claim(&short, 5 * MINUTE, at(0)).await.unwrap(), DeliveryClaim::First);
+    assert_eq!(c.claim(&long, 30 * MINUTE, at(0)).await.unwrap(), DeliveryClaim::First);
     let next = attempt(&c, "short");
     assert_eq!(claim(&c, &next, 299).await, seen(300));
-    assert_eq!(claim(&c, &next, 300).await, Delivery::First);
+    assert_eq!(claim(&c, &next, 300).await, DeliveryClaim::First);
     assert_eq!(claim(&c, &short, 301).await, seen(360), "it is the next one's");
     assert_eq!(claim(&c, &attempt(&c, "long"), 1799).await, seen(1800));
-    assert_eq!(claim(&c, &long, 1800).await, Delivery::First, "its own has lapsed, and is claimed anew");
+    assert_eq!(claim(&c, &long, 1800).await, DeliveryClaim::First, "its own has lapsed, and is claimed anew");
     assert_eq!(claim(&c, &attempt(&c, "long"), 1800).await, seen(1860));
 }
 
@@ -92,7 +92,7 @@ pub async fn a_claim_without_a_readable_deadline_is_taken_over<S: Store>(t: Fixt
         stored(&b, &claim::key("slack", &id).unwrap(), broken).await;
         let own = attempt(&c, &id);
         assert!(!c.release(&own).await.unwrap(), "{broken:?} is not its own");
-        assert_eq!(claim(&c, &own, 0).await, Delivery::First, "{broken:?}");
+        assert_eq!(claim(&c, &own, 0).await, DeliveryClaim::First, "{broken:?}");
         assert_eq!(claim(&c, &attempt(&c, &id), 0).await, seen(60), "{broken:?}");
     }
     // A newer build's record has more fields. A record without an attempt belongs to no attempt of this build.
@@ -112,10 +112,10 @@ pub async fn of_many_attempts_one_is_first<S: Store>(t: Fixture<S>) {
         if let Some(before) = before {
             stored(&b, &claim::key("slack", id).unwrap(), before).await;
         }
-        let attempts: Vec<Attempt> = (0..16).map(|_| attempt(&nodes[0], id)).collect();
+        let attempts: Vec<DeliveryAttempt> = (0..16).map(|_| attempt(&nodes[0], id)).collect();
         let told = join_all(attempts.iter().enumerate().map(|(i, attempt)| claim(&nodes[i % 2], attempt, 0))).await;
-        assert_eq!(told.iter().filter(|told| **told == Delivery::First).count(), 1, "{id}: {told:?}");
-        assert!(told.iter().all(|told| *told == Delivery::First || *told == seen(60)), "{id}: {told:?}");
+        assert_eq!(told.iter().filter(|told| **told == DeliveryClaim::First).count(), 1, "{id}: {told:?}");
+        assert!(told.iter().all(|told| *told == DeliveryClaim::First || *told == seen(60)), "{id}: {told:?}");
     }
 }
 
@@ -128,7 +128,7 @@ pub async fn a_thousand_deliveries_to_two_nodes_are_handled_once_each<S: Store>(
             async move {
                 let (one, two) = (attempt(&nodes[0], &id), attempt(&nodes[1], &id));
                 let (one, two) = join(claim(&nodes[0], &one, 0), claim(&nodes[1], &two, 0)).await;
-                [one, two].into_iter().filter(|told| *told == Delivery::First).count()
+                [one, two].into_iter().filter(|told| *told == DeliveryClaim::First).count()
             }
         })
         .buffer_unordered(64);
@@ -138,23 +138,23 @@ pub async fn a_thousand_deliveries_to_two_nodes_are_handled_once_each<S: Store>(
 
 /// An attempt releases only its own claim.
 pub async fn a_release_gives_back_ones_own<S: Store>(t: Fixture<S>) {
-    let (store, asked) = (Counting::new(t.store.clone()), Calls { read: 1, ..Calls::default() });
+    let (store, asked) = (CountingStore::new(t.store.clone()), RequestCounts { read: 1, ..RequestCounts::default() });
     let c = claims_on(&t, &store).await;
     let one = attempt(&c, "x1");
     store.take();
     assert!(!c.release(&one).await.unwrap(), "there is none");
     assert_eq!(store.take(), asked, "nothing was written");
-    assert_eq!(claim(&c, &one, 0).await, Delivery::First);
+    assert_eq!(claim(&c, &one, 0).await, DeliveryClaim::First);
     assert!(!c.release(&attempt(&c, "x1")).await.unwrap(), "it is another's");
     assert_eq!(claim(&c, &attempt(&c, "x1"), 0).await, seen(60));
     assert!(c.release(&one).await.unwrap());
     assert!(!c.release(&one).await.unwrap(), "it is gone");
     let later = attempt(&c, "x1");
-    assert_eq!(claim(&c, &later, 1).await, Delivery::First);
+    assert_eq!(claim(&c, &later, 1).await, DeliveryClaim::First);
     assert!(!c.release(&one).await.unwrap(), "it is a later one's");
     // A lapsed claim still belongs to its attempt until another takes it over.
     let last = attempt(&c, "x1");
-    assert_eq!(claim(&c, &last, 61).await, Delivery::First);
+    assert_eq!(claim(&c, &last, 61).await, DeliveryClaim::First);
     assert!(!c.release(&later).await.unwrap());
     assert_eq!(claim(&c, &attempt(&c, "x1"), 61).await, seen(121));
     assert!(c.release(&last).await.unwrap());
@@ -166,9 +166,9 @@ pub async fn a_late_release_takes_nothing_from_the_next<S: Store>(t: Fixture<S>)
     for round in 0..20 {
         let id = format!("x{round}");
         let (late, next) = (attempt(&c, &id), attempt(&c, &id));
-        assert_eq!(claim(&c, &late, 0).await, Delivery::First);
+        assert_eq!(claim(&c, &late, 0).await, DeliveryClaim::First);
         let (_, told) = join(c.release(&late), claim(&c, &next, 60)).await;
-        assert_eq!(told, Delivery::First, "round {round}");
+        assert_eq!(told, DeliveryClaim::First, "round {round}");
         assert_eq!(claim(&c, &attempt(&c, &id), 60).await, seen(120), "round {round}");
         assert!(c.release(&next).await.unwrap(), "round {round}");
     }
@@ -187,7 +187,7 @@ pub async fn a_claim_lasts_no_longer_than_the_age_in_force<S: Store>(t: Fixture<
         assert_refused(refused, "ttl");
     }
     assert_eq!(asked.load(Ordering::Relaxed), 0, "nothing was asked");
-    assert_eq!(c.claim(&attempt(&c, "x1"), half_an_hour, at(0)).await.unwrap(), Delivery::First);
+    assert_eq!(c.claim(&attempt(&c, "x1"), half_an_hour, at(0)).await.unwrap(), DeliveryClaim::First);
     assert_eq!(claim(&c, &attempt(&c, "x1"), 1799).await, seen(1800));
     // The first node's age is in force, not this node's setting.
     let mut settings = t.settings();
@@ -195,11 +195,11 @@ pub async fn a_claim_lasts_no_longer_than_the_age_in_force<S: Store>(t: Fixture<
     let spec = BucketSpec::of(&CLAIMS, &settings.prefix, settings.retention, t.replicas);
     t.store.open(&BucketSpec { age: Some(10 * MINUTE), ..spec }).await.unwrap();
     let young = DeliveryClaims::open(&t.store, &settings).await.unwrap();
-    assert_eq!((c.longest_claim(), young.longest_claim()), (half_an_hour, 10 * MINUTE));
+    assert_eq!((c.longest_claim().await.unwrap(), young.longest_claim().await.unwrap()), (half_an_hour, 10 * MINUTE));
     let refused = young.claim(&attempt(&young, "x1"), 10 * MINUTE + second, at(0)).await;
     assert!(refused.as_ref().is_err_and(|error| error.to_string().contains("600s")), "{refused:?}");
     assert_refused(refused, "ttl");
-    assert_eq!(young.claim(&attempt(&young, "x1"), 10 * MINUTE, at(0)).await.unwrap(), Delivery::First);
+    assert_eq!(young.claim(&attempt(&young, "x1"), 10 * MINUTE, at(0)).await.unwrap(), DeliveryClaim::First);
 }
 
 /// An empty or oversized source or id is refused. Otherwise two deliveries without an id would look like one.
@@ -229,16 +229,16 @@ pub async fn a_claim_without_an_answer_suppresses_nothing<S: Store>(t: Fixture<S
         let one = attempt(&f, &format!("{fault:?}"));
         let unanswered = f.claim(&one, MINUTE, at(0)).await;
         assert_unknown(unanswered.clone(), "claim", Landing::InFlight);
-        assert_eq!(unanswered.or_safe_default().unwrap(), Delivery::First);
+        assert_eq!(unanswered.or_safe_default().unwrap(), DeliveryClaim::First);
         assert_unknown(f.release(&one).await, "release", Landing::Settled);
         let other = attempt(&c, &format!("{fault:?}"));
         if landed {
             assert_eq!(claim(&c, &other, 0).await, seen(60));
-            let unread = claims_on(&t, &failing_at(&t, Verb::Read, fault)).await;
+            let unread = claims_on(&t, &failing_at(&t, BucketVerb::Read, fault)).await;
             assert_unknown(unread.claim(&other, MINUTE, at(0)).await, "claim", Landing::InFlight);
         }
         assert_eq!(c.release(&one).await.unwrap(), landed, "{fault:?}");
-        assert_eq!(claim(&c, &other, 0).await, Delivery::First, "{fault:?}");
+        assert_eq!(claim(&c, &other, 0).await, DeliveryClaim::First, "{fault:?}");
     }
     let refused = c.claim(&attempt(&c, "x1"), Duration::ZERO, at(0)).await.or_safe_default();
     assert_eq!(refused.unwrap_err().what, "ttl");
@@ -248,15 +248,16 @@ pub async fn a_claim_without_an_answer_suppresses_nothing<S: Store>(t: Fixture<S
 pub async fn the_past_frees_no_delivery<S: Store>(t: Fixture<S>) {
     let behind = Arc::new(AtomicUsize::new(0));
     let left = behind.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
         let take = |n: usize| n.checked_sub(1);
-        let stale = call.verb == Verb::Read && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        let stale =
+            call.verb == BucketVerb::Read && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
     let c = claims_on(&t, &store).await;
     let (one, two, three) = (attempt(&c, "x1"), attempt(&c, "x1"), attempt(&c, "x1"));
-    assert_eq!(claim(&c, &one, 0).await, Delivery::First);
-    assert_eq!(claim(&c, &two, 60).await, Delivery::First);
+    assert_eq!(claim(&c, &one, 0).await, DeliveryClaim::First);
+    assert_eq!(claim(&c, &two, 60).await, DeliveryClaim::First);
     assert_eq!(claim(&c, &three, 60).await, seen(120), "and the one before has passed by");
     for reads in 1..4 {
         behind.store(reads, Ordering::Relaxed);

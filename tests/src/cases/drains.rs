@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
 use coordproto::key::Key;
-use engine::store::counting::{Calls, Counting};
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::{Bucket, Expect, Listing, ReadConsistency, Store, Write};
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, Listing, ReadConsistency, Store, WriteContent};
 use engine::tasks;
 use futures_util::stream::{self, StreamExt};
 
@@ -30,8 +30,8 @@ fn revisions(listing: &Listing) -> BTreeMap<Key, u64> {
 
 /// Lists with new handles, which have no mirror, until a full scan answers. Checks every listing, and returns the calls of
 /// the last one.
-async fn by_a_drain<S: Store>(t: &Fixture<S>, certified: &ReadConsistency, want: &BTreeMap<Key, u64>) -> Calls {
-    let counting = Counting::new(t.store.clone());
+async fn by_a_drain<S: Store>(t: &Fixture<S>, certified: &ReadConsistency, want: &BTreeMap<Key, u64>) -> RequestCounts {
+    let counting = CountingStore::new(t.store.clone());
     for _ in 0..ROUNDS {
         let b = bucket_through(t, &counting, None).await;
         let listing = seats(&b, certified).await.expect("nothing is failing");
@@ -48,7 +48,7 @@ async fn by_a_drain<S: Store>(t: &Fixture<S>, certified: &ReadConsistency, want:
 /// A full scan has every change since the last: keys removed, re-created, rewritten and added, and those of another
 /// class.
 pub async fn a_large_class_is_listed_again_without_an_index<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     let b = bucket_through(&t, &counting, None).await;
     let all = seat_names(LARGE);
     let mut want: BTreeMap<Key, u64> = all.iter().map(|name| key(name)).zip(fill(&b, &all).await).collect();
@@ -59,16 +59,16 @@ pub async fn a_large_class_is_listed_again_without_an_index<S: Store>(t: Fixture
         want.insert(inside.key.clone(), inside.revision);
         by_a_drain(&t, &ReadConsistency::Quorum(inside), &want).await;
 
-        stored(&b, &format!("node:n{round}"), value("v"), Expect::Any).await;
-        want.insert(key(&all[round]), stored(&b, &all[round], value("again"), Expect::Any).await);
+        stored(&b, &format!("node:n{round}"), value("v"), ExpectedRevision::Any).await;
+        want.insert(key(&all[round]), stored(&b, &all[round], value("again"), ExpectedRevision::Any).await);
         let (gone, back) = (&all[100 + round], &all[200 + round]);
-        stored(&b, gone, Write::Removal, Expect::Any).await;
+        stored(&b, gone, WriteContent::Removal, ExpectedRevision::Any).await;
         want.remove(&key(gone));
-        let marker = stored(&b, back, Write::Removal, Expect::Any).await;
+        let marker = stored(&b, back, WriteContent::Removal, ExpectedRevision::Any).await;
         assert_eq!(b.purge(&key(back), marker).await.unwrap(), 1);
-        want.insert(key(back), stored(&b, back, value("back"), Expect::At(0)).await);
+        want.insert(key(back), stored(&b, back, value("back"), ExpectedRevision::At(0)).await);
         let new = format!("seat:t{round}");
-        want.insert(key(&new), stored(&b, &new, value("v"), Expect::At(0)).await);
+        want.insert(key(&new), stored(&b, &new, value("v"), ExpectedRevision::At(0)).await);
     }
     // The first listing of another class in this bucket uses the index.
     counting.take();
@@ -76,7 +76,7 @@ pub async fn a_large_class_is_listed_again_without_an_index<S: Store>(t: Fixture
     assert_eq!((nodes.entries.len(), counting.take().index), (3, 1));
 
     // Once the newest record is purged, a full scan proves nothing until the next write. The answer is the same.
-    let newest = stored(&b, "node:last", Write::Removal, Expect::Any).await;
+    let newest = stored(&b, "node:last", WriteContent::Removal, ExpectedRevision::Any).await;
     assert_eq!(b.purge(&key("node:last"), newest).await.unwrap(), 1);
     counting.take();
     t.lists(want, || async { revisions(&seats(&b, &ReadConsistency::Leader).await.unwrap()) }).await;
@@ -85,7 +85,7 @@ pub async fn a_large_class_is_listed_again_without_an_index<S: Store>(t: Fixture
 
 /// No full scan reads a small class, or a large one in a bucket with many records of other classes.
 pub async fn what_is_small_or_one_of_many_is_not_drained<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     let b = bucket_through(&t, &counting, None).await;
     let all = seat_names(1_024);
     let nodes: Vec<String> = (0..129).map(|i| format!("node:n{i}")).collect();
@@ -102,7 +102,7 @@ pub async fn what_is_small_or_one_of_many_is_not_drained<S: Store>(t: Fixture<S>
 /// While every record of a class is rewritten, each listing is complete. One proved by a barrier has every write from
 /// before it.
 pub async fn a_large_class_under_rewrites_is_never_short<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     let b = bucket_through(&t, &counting, None).await;
     let all = Arc::new(seat_names(LARGE));
     let acked: Arc<Vec<AtomicU64>> = Arc::new(fill(&b, &all).await.into_iter().map(AtomicU64::new).collect());
@@ -111,7 +111,7 @@ pub async fn a_large_class_under_rewrites_is_never_short<S: Store>(t: Fixture<S>
             let (b, all, acked) = (b.clone(), all.clone(), acked.clone());
             tasks::spawn(async move {
                 for i in (0..LARGE).cycle().skip(writer * LARGE / 4) {
-                    let revision = stored(&b, &all[i], value("v"), Expect::Any).await;
+                    let revision = stored(&b, &all[i], value("v"), ExpectedRevision::Any).await;
                     acked[i].fetch_max(revision, Ordering::SeqCst);
                     tokio::task::yield_now().await;
                 }
@@ -153,7 +153,7 @@ pub async fn a_large_class_under_rewrites_is_never_short<S: Store>(t: Fixture<S>
 
 /// After any failed full scan, another kind of listing returns the complete answer.
 pub async fn a_drain_that_proves_nothing_is_followed_by_what_does<S: Store>(t: Fixture<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let (direct, all) = (bucket(&t, None).await, seat_names(LARGE));
     let want: BTreeMap<Key, u64> = all.iter().map(|name| key(name)).zip(fill(&direct, &all).await).collect();
     let drains = Arc::new(AtomicU64::new(0));
@@ -162,7 +162,7 @@ pub async fn a_drain_that_proves_nothing_is_followed_by_what_does<S: Store>(t: F
     for (n, fault) in faults.into_iter().enumerate() {
         let counted = drains.clone();
         faulty.choose(move |call| match call.verb {
-            Verb::Drain if call.about.is_empty() => {
+            BucketVerb::Drain if call.about.is_empty() => {
                 counted.fetch_add(1, Ordering::SeqCst);
                 fault
             }
@@ -189,33 +189,33 @@ pub async fn a_drain_that_proves_nothing_is_followed_by_what_does<S: Store>(t: F
 
 /// A handle knows the size of its bucket from opening it. A handle that was opened earlier learns it from the index.
 pub async fn first_listing_of_a_large_class_needs_no_index<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     let (early, all) = (bucket_through(&t, &counting, None).await, seat_names(LARGE));
     let want = all.iter().map(|name| key(name)).zip(fill(&early, &all).await).collect();
-    let counted = Calls { copy: 1, drain: 1, ..Calls::default() };
-    costs(&t, by_a_drain(&t, &ReadConsistency::Leader, &want).await, Calls { standing: 1, ..counted });
+    let counted = RequestCounts { copy: 1, drain: 1, ..RequestCounts::default() };
+    costs(&t, by_a_drain(&t, &ReadConsistency::Leader, &want).await, RequestCounts { standing: 1, ..counted });
     let quorum = ReadConsistency::Quorum(barrier(&early).await);
     // With several replicas, a mirror's proof follows the scan.
-    let counted = Calls { standing: u64::from(early.replicas() > 1), ..counted };
+    let counted = RequestCounts { standing: u64::from(early.replicas() > 1), ..counted };
     costs(&t, by_a_drain(&t, &quorum, &want).await, counted);
     counting.take();
     assert_eq!(revisions(&seats(&early, &quorum).await.unwrap()), want);
-    costs(&t, counting.take(), Calls { index: 1, ..counted });
+    costs(&t, counting.take(), RequestCounts { index: 1, ..counted });
 }
 
 /// A full scan that ends before the leader's last record needs no index.
 pub async fn write_during_a_full_scan_is_read_afterwards<S: Store>(t: Fixture<S>) {
     let (direct, all) = (bucket(&t, None).await, seat_names(LARGE));
     let want: BTreeMap<Key, u64> = all.iter().map(|name| key(name)).zip(fill(&direct, &all).await).collect();
-    let counting = Counting::new(t.store.clone());
-    let faulty = Faulty::new(counting.clone(), t.env.clone(), |call| match call.verb {
+    let counting = CountingStore::new(t.store.clone());
+    let faulty = FaultyStore::new(counting.clone(), t.env.clone(), |call| match call.verb {
         // The scan ends before the newest record.
-        Verb::Drain if call.about.is_empty() => Fault::Stale,
+        BucketVerb::Drain if call.about.is_empty() => Fault::Stale,
         _ => Fault::None,
     });
     let b = bucket_through(&t, &faulty, None).await;
     assert_eq!(revisions(&seats(&b, &ReadConsistency::Leader).await.unwrap()), want);
-    costs(&t, counting.take(), Calls { copy: 2, drain: 1, standing: 2, ..Calls::default() });
+    costs(&t, counting.take(), RequestCounts { copy: 2, drain: 1, standing: 2, ..RequestCounts::default() });
 }
 
 /// Handles to one bucket share what they know. Many concurrent listings are all complete.

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use coordproto::record::follow::Thread;
+use coordproto::record::follow::ChatThread;
 use coordproto::slot::FOLLOWS;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::follows::{Following, Follows};
-use engine::store::counting::Counting;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, Store};
 use futures_util::future::{join, join_all};
 
@@ -15,7 +15,7 @@ use crate::Fixture;
 use crate::bench::{arrived, late};
 use crate::rows::{bucket, faulty, may_land, refused, settled, stands, stored, unasked, unreadable};
 
-const THREAD: Thread<'_> = Thread { backend: "slack", handle: "alpha", channel: "C1", thread: "17.5" };
+const THREAD: ChatThread<'_> = ChatThread { backend: "slack", handle: "alpha", channel: "C1", thread: "17.5" };
 
 const KEY: &str = "slack.alpha.C1.17=2E5";
 
@@ -23,11 +23,11 @@ async fn follows<S: Store, T: Store>(t: &Fixture<T>, store: &S) -> Follows<S> {
     Follows::open(store, &t.settings()).await.expect("the bucket opens")
 }
 
-async fn following<S: Store>(follows: &Follows<S>, thread: &Thread<'_>) -> bool {
+async fn following<S: Store>(follows: &Follows<S>, thread: &ChatThread<'_>) -> bool {
     follows.following(thread).await.expect("a definite answer") == Following::Yes
 }
 
-async fn unfollow<S: Store>(follows: &Follows<S>, thread: &Thread<'_>) -> bool {
+async fn unfollow<S: Store>(follows: &Follows<S>, thread: &ChatThread<'_>) -> bool {
     follows.unfollow(thread).await.expect("a definite answer")
 }
 
@@ -39,11 +39,11 @@ pub async fn a_thread_is_followed_until_it_is_not<S: Store>(t: Fixture<S>) {
     f.follow(&THREAD).await.unwrap();
     assert!(following(&f, &THREAD).await);
     for other in [
-        Thread { backend: "mattermost", ..THREAD },
-        Thread { handle: "beta", ..THREAD },
-        Thread { channel: "C2", ..THREAD },
-        Thread { thread: "17", ..THREAD },
-        Thread { handle: "alpha.C1", channel: "17.5", ..THREAD },
+        ChatThread { backend: "mattermost", ..THREAD },
+        ChatThread { handle: "beta", ..THREAD },
+        ChatThread { channel: "C2", ..THREAD },
+        ChatThread { thread: "17", ..THREAD },
+        ChatThread { handle: "alpha.C1", channel: "17.5", ..THREAD },
     ] {
         assert!(!following(&f, &other).await, "{other:?}");
         assert!(!unfollow(&f, &other).await, "{other:?}");
@@ -95,16 +95,16 @@ pub async fn a_follow_beside_an_unfollow_loses_neither<S: Store>(t: Fixture<S>) 
 
 /// An incomplete identity is refused before any write, and counts as not followed.
 pub async fn an_incomplete_thread_is_refused_and_not_followed<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let f = follows(&t, &store).await;
     store.take();
     let long = "a".repeat(2000);
     for (what, thread) in [
-        ("backend", Thread { backend: "", ..THREAD }),
-        ("handle", Thread { handle: "", ..THREAD }),
-        ("channel", Thread { channel: "", ..THREAD }),
-        ("thread", Thread { thread: "", ..THREAD }),
-        ("thread", Thread { thread: &long, ..THREAD }),
+        ("backend", ChatThread { backend: "", ..THREAD }),
+        ("handle", ChatThread { handle: "", ..THREAD }),
+        ("channel", ChatThread { channel: "", ..THREAD }),
+        ("thread", ChatThread { thread: "", ..THREAD }),
+        ("thread", ChatThread { thread: &long, ..THREAD }),
     ] {
         assert_eq!(refused(f.follow(&thread).await), what);
         assert_eq!(refused(f.unfollow(&thread).await), what);
@@ -116,15 +116,15 @@ pub async fn an_incomplete_thread_is_refused_and_not_followed<S: Store>(t: Fixtu
 /// Without a reply it is unknown whether a thread is followed.
 pub async fn without_an_answer_nothing_is_said_of_a_follow<S: Store>(t: Fixture<S>) {
     let f = follows(&t, &t.store).await;
-    let other = Thread { thread: "18", ..THREAD };
+    let other = ChatThread { thread: "18", ..THREAD };
     for (fault, landed) in [(Fault::DropRequest, false), (Fault::DropReply, true)] {
         f.follow(&THREAD).await.unwrap();
         let lossy = follows(&t, &faulty(&t, fault)).await;
         settled(lossy.follow(&other).await);
         settled(lossy.following(&THREAD).await);
         settled(lossy.unfollow(&THREAD).await);
-        let writes = Faulty::new(t.store.clone(), t.env.clone(), move |call: &Call<'_>| match call.verb {
-            Verb::Put => fault,
+        let writes = FaultyStore::new(t.store.clone(), t.env.clone(), move |call: &BucketCall<'_>| match call.verb {
+            BucketVerb::Put => fault,
             _ => Fault::None,
         });
         may_land(follows(&t, &writes).await.follow(&other).await);
@@ -149,7 +149,7 @@ pub async fn the_past_unfollows_nothing<S: Store>(t: Fixture<S>) {
     assert!(following(&past, &THREAD).await);
     f.follow(&THREAD).await.unwrap();
     assert!(following(&past, &THREAD).await);
-    behind.choose(|call: &Call<'_>| if call.verb == Verb::Read { Fault::Stale } else { Fault::None });
+    behind.choose(|call: &BucketCall<'_>| if call.verb == BucketVerb::Read { Fault::Stale } else { Fault::None });
     assert!(following(&past, &THREAD).await);
     assert!(unfollow(&past, &THREAD).await);
     assert!(!following(&f, &THREAD).await);

@@ -1,14 +1,14 @@
 //! The last exchanges of each seat, which the seat's next holder reads.
 
-use coordproto::record::history::{Exchange, History};
-use coordproto::record::work::OpenWork;
 use coordproto::slot::HISTORIES;
-use engine::slots::conversations::Conversations;
-use engine::slots::histories::Histories;
-use engine::slots::table::{Change, Row};
+use crewlet_state::slots::conversations::Conversations;
+use crewlet_state::slots::histories::Histories;
+use engine::slots::table::{ChangeAnswer, Row};
 use engine::store::Store;
 use engine::store::faulty::Fault;
 use jiff::Timestamp;
+use nodeproto::record::history::{Exchange, History};
+use nodeproto::record::work::OpenWork;
 
 use crate::Fixture;
 use crate::rows::{bucket, faulty, may_land, refused, settled, stored, undecodable};
@@ -29,11 +29,15 @@ fn history(token: u64, asked: &str) -> History {
 pub async fn history_of_an_earlier_holder_does_not_replace_a_newer_one<S: Store>(t: Fixture<S>) {
     let h = histories(&t, &t.store).await;
     assert_eq!(h.get(("ada", None)).await.unwrap(), None);
-    let Change::Applied(first) = h.upsert(&history(1, "one"), 0).await.unwrap() else { panic!("it is the first") };
-    let Change::Applied(second) = h.upsert(&history(2, "two"), first).await.unwrap() else { panic!("it was read") };
+    let ChangeAnswer::Applied(first) = h.upsert(&history(1, "one"), 0).await.unwrap() else {
+        panic!("it is the first")
+    };
+    let ChangeAnswer::Applied(second) = h.upsert(&history(2, "two"), first).await.unwrap() else {
+        panic!("it was read")
+    };
     let newer = Row { record: history(2, "two"), revision: second };
     for revision in [0, first] {
-        assert_eq!(h.upsert(&history(1, "late"), revision).await.unwrap(), Change::Conflict(newer.clone()));
+        assert_eq!(h.upsert(&history(1, "late"), revision).await.unwrap(), ChangeAnswer::Conflict(newer.clone()));
     }
     assert_eq!(h.get(("ada", None)).await.unwrap(), Some(newer));
 }

@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 
 use coordproto::answer::Landing;
-use coordproto::record::delivery::{Delivery, Failures, Hook, Waiting};
-use coordproto::record::outcome::Outcome;
-use engine::slots::inbox::{Inbox, Offered};
+use crewlet_state::slots::inbox::{Inbox, Offered};
 use engine::slots::table::Row;
-use engine::store::faulty::{Fault, Verb};
+use engine::store::faulty::{BucketVerb, Fault};
 use engine::store::{Store, VALUE_BYTES_MAX};
 use futures_util::future::join_all;
 use jiff::Timestamp;
+use nodeproto::record::delivery::{Delivery, Failures, Hook, Waiting};
+use nodeproto::record::outcome::Outcome;
 
 use crate::Fixture;
 use crate::bench::{assert_refused, assert_unknown, counted, failing, failing_at};
@@ -112,7 +112,7 @@ pub async fn dead_letter_is_stored_once_and_replayed<S: Store>(t: Fixture<S>) {
         i.change_failures(&i.failures("alpha").await.expect("a definite answer"), |counts| counts.begin("a", 1)).await;
     assert_eq!(begun.expect("a definite answer").record.with("a"), 1);
 
-    let f = inbox(&failing_at(&t, Verb::Purge, Fault::DropRequest), &t).await;
+    let f = inbox(&failing_at(&t, BucketVerb::Purge, Fault::DropRequest), &t).await;
     assert!(f.give_up(&found, &Outcome::dead_letter("it broke", Timestamp::UNIX_EPOCH), None).await.is_err());
     assert_eq!(
         (ids(&waiting(&i, "alpha").await), i.dead_letters().await.expect("a definite answer").len()),
@@ -143,7 +143,7 @@ pub async fn replay_during_a_give_up_keeps_the_delivery<S: Store>(t: Fixture<S>)
     let i = inbox(&t.store, &t).await;
     assert!(matches!(i.send("alpha", None, &delivery("a")).await, Ok(Some(_))));
     let found = waiting(&i, "alpha").await.remove(0);
-    let f = inbox(&failing_at(&t, Verb::Purge, Fault::DropRequest), &t).await;
+    let f = inbox(&failing_at(&t, BucketVerb::Purge, Fault::DropRequest), &t).await;
     assert!(f.give_up(&found, &Outcome::dead_letter("it broke", Timestamp::UNIX_EPOCH), None).await.is_err());
     assert_eq!(i.replay("alpha", "a").await, Ok(true));
     i.remove(&found).await.expect("a definite answer");

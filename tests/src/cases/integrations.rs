@@ -8,8 +8,8 @@ use coordproto::answer::{Error, Landing};
 use coordproto::record::integration::Integration;
 use coordproto::slot::INTEGRATIONS;
 use engine::slots::integrations::Integrations;
-use engine::slots::table::Change;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::slots::table::ChangeAnswer;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, Store};
 use futures_util::future::{join, join_all};
 
@@ -93,8 +93,8 @@ pub async fn what_is_written_meanwhile_is_forgotten_too<S: Store>(t: Fixture<S>)
     let b = bucket(&t, &INTEGRATIONS).await;
     let left = Arc::new(AtomicUsize::new(0));
     let now = left.clone();
-    let behind = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
-        let stale = call.verb == Verb::Read
+    let behind = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
+        let stale = call.verb == BucketVerb::Read
             && now.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
@@ -131,7 +131,7 @@ pub async fn without_an_answer_nothing_is_said_of_a_surface<S: Store>(t: Fixture
         assert_unknown(f.list().await, "list", Landing::Settled);
         assert_unknown(put(&f, "new", "1").await, "put", Landing::Settled);
         assert_unknown(f.delete_current("old").await, "delete", Landing::Settled);
-        let f = integrations(&failing_at(&t, Verb::Put, fault), &t).await;
+        let f = integrations(&failing_at(&t, BucketVerb::Put, fault), &t).await;
         assert_unknown(put(&f, "new", "1").await, "put", Landing::InFlight);
         assert_unknown(f.delete_current("old").await, "delete", Landing::InFlight);
         let surfaces =
@@ -157,12 +157,12 @@ pub async fn integration_update_leaves_a_request_made_since<S: Store>(t: Fixture
     let listed = i.list().await.unwrap().remove(0);
     put(&i, "webhook", "disconnect").await.unwrap();
     let seen = integration("webhook", "connected, seen");
-    let Change::Conflict(current) = i.update(&seen, listed.revision).await.unwrap() else {
+    let ChangeAnswer::Conflict(current) = i.update(&seen, listed.revision).await.unwrap() else {
         panic!("it was written since")
     };
     assert_eq!(current.record, integration("webhook", "disconnect"));
-    assert!(matches!(i.update(&seen, current.revision).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(i.update(&seen, current.revision).await.unwrap(), ChangeAnswer::Applied(_)));
     assert!(i.delete_current("webhook").await.unwrap());
-    assert_eq!(i.update(&seen, current.revision).await.unwrap(), Change::Absent);
+    assert_eq!(i.update(&seen, current.revision).await.unwrap(), ChangeAnswer::Absent);
     assert_refused(i.update(&integration("", "x"), 1).await, "surface");
 }

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use coordproto::record::delivery::Delivery;
-use coordproto::record::journal::{Entry, Head, Turn};
-use coordproto::record::outcome::{CallResult, End, Outcome};
-use engine::slots::inbox::{Backlog, Inbox};
+use crewlet_state::slots::inbox::{Backlog, Inbox};
+use crewlet_state::slots::outcomes::Outcomes;
 use engine::slots::ledger::Ledger;
 use engine::store::Store;
-use engine::store::faulty::{Fault, Verb};
+use engine::store::faulty::{BucketVerb, Fault};
 use futures_util::future::join_all;
 use jiff::Timestamp;
+use nodeproto::record::delivery::Delivery;
+use nodeproto::record::journal::{Entry, Head, Turn};
+use nodeproto::record::outcome::{CallResult, End, Outcome};
 
 use crate::Fixture;
 use crate::bench::failing_at;
@@ -73,12 +74,13 @@ pub async fn dead_letter_takes_its_turn_into_its_replay<S: Store>(t: Fixture<S>)
 /// The first outcome stays, but the reply of a turn replaces a drop.
 pub async fn outcome_is_written_once_and_counts_as_worked<S: Store>(t: Fixture<S>) {
     let ledger = Ledger::open(&t.store, &t.settings()).await.expect("the bucket opens");
+    let outcomes = Outcomes::open(&t.store, &t.settings()).await.expect("the bucket opens");
     let ended = |end| Outcome::new(end, Timestamp::UNIX_EPOCH);
-    assert_eq!(ledger.outcome("alpha", "m").await, Ok(None));
+    assert_eq!(outcomes.outcome("alpha", "m").await, Ok(None));
     for (end, is_stored) in [(End::Dropped, true), (End::Cut, true), (End::Done, false), (End::Dropped, false)] {
-        assert_eq!(ledger.conclude("alpha", "m", &ended(end)).await, Ok(is_stored), "{end}");
+        assert_eq!(outcomes.conclude("alpha", "m", &ended(end)).await, Ok(is_stored), "{end}");
     }
-    assert_eq!(ledger.outcome("alpha", "m").await, Ok(Some(ended(End::Cut))));
+    assert_eq!(outcomes.outcome("alpha", "m").await, Ok(Some(ended(End::Cut))));
     assert!(ledger.worked("alpha", &["m"]).await.expect("a definite answer").contains("m"));
 }
 
@@ -117,7 +119,7 @@ pub async fn ids_are_complete_after_a_scan_that_stops<S: Store>(t: Fixture<S>) {
     for id in &ids {
         assert!(matches!(i.send("alpha", None, &delivery(id, 1)).await, Ok(Some(_))));
     }
-    let silent = failing_at(&t, Verb::KeyScan, Fault::Silent(1));
+    let silent = failing_at(&t, BucketVerb::KeyScan, Fault::Silent(1));
     let silent = Inbox::open(&silent, &t.settings()).await.expect("the bucket opens");
     assert_eq!(silent.waiting_ids("alpha").await, Ok(ids.to_vec()));
     let front =

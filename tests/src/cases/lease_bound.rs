@@ -5,11 +5,11 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use coordproto::record::lease::LeaseRecord;
 use coordproto::slot::LEASES;
-use engine::coordination::keeper::Keeper;
-use engine::lease::{Claim, Config, Lease, LeaseRequest, LeaseState, Leases, Release, Renew};
-use engine::store::counting::Calls;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::coordination::keeper::LeaseKeeper;
+use engine::lease::{LeaseClaim, LeaseConfig, LeaseRequest, LeaseState, Leases, ReleaseAnswer, RenewAnswer, Tenure};
+use engine::store::counting::RequestCounts;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::join_all;
 
 use crate::bench::ClassCalls;
@@ -21,43 +21,43 @@ const SHORT: Duration = Duration::from_secs(3);
 
 /// A process, and its link to the store.
 struct Node<S: Store> {
-    leases: Leases<Faulty<S>>,
-    link: Faulty<S>,
+    leases: Leases<FaultyStore<S>>,
+    link: FaultyStore<S>,
 }
 
 impl<S: Store> Node<S> {
     async fn open(t: &Fixture<S>, lease_ttl: Duration) -> Node<S> {
-        let link = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
-        let leases = t.leases_on(&link, Config { lease_ttl, ..t.config() }).await;
+        let link = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+        let leases = t.leases_on(&link, LeaseConfig { lease_ttl, ..t.config() }).await;
         leases.bind_seats(lease_ttl * 4).await.unwrap();
         Node { leases, link }
     }
 
-    async fn announce(&self, ttl: Duration) -> Lease {
+    async fn announce(&self, ttl: Duration) -> Tenure {
         held(&self.leases, &LeaseRequest::new(resource("node:n1"), "n1:1", ttl)).await
     }
 
-    async fn claim(&self, presence: &Lease, name: &str) -> Lease {
+    async fn claim(&self, presence: &Tenure, name: &str) -> Tenure {
         let claim = Box::pin(self.leases.claim_under(presence, &terms(&self.leases, name, "n1:1"))).await;
-        let Claim::Held(seat) = claim.unwrap() else { panic!("{name} is held") };
+        let LeaseClaim::Held(seat) = claim.unwrap() else { panic!("{name} is held") };
         seat
     }
 
-    async fn bind(&self, presence: &Lease, name: &str) -> Lease {
+    async fn bind(&self, presence: &Tenure, name: &str) -> Tenure {
         let seat = self.claim(presence, name).await;
         self.renew(&seat).await;
         assert_eq!(seat.seat_ttl(), Some(self.leases.lease_ttl() * 4));
         seat
     }
 
-    async fn renew(&self, lease: &Lease) {
-        assert_eq!(self.leases.renew(lease).await.unwrap(), Renew::Extended);
+    async fn renew(&self, lease: &Tenure) {
+        assert_eq!(self.leases.renew(lease).await.unwrap(), RenewAnswer::Extended);
     }
 
     /// Claims a seat for another node. Its holder must have stopped by then.
-    async fn takes(&self, t: &Fixture<S>, seat: &Lease) -> bool {
+    async fn takes(&self, t: &Fixture<S>, seat: &Tenure) -> bool {
         let claim = self.leases.claim(&terms(&self.leases, seat.resource().name(), "n2:1")).await;
-        let Claim::Held(next) = claim.unwrap() else { return false };
+        let LeaseClaim::Held(next) = claim.unwrap() else { return false };
         assert_eq!(seat.state(&t.env), LeaseState::Expired, "two holders");
         assert!(next.epoch() > seat.epoch());
         true
@@ -68,7 +68,7 @@ impl<S: Store> Node<S> {
             .await;
     }
 
-    fn fail(&self, verb: Verb, key: &'static str, fault: Fault) {
+    fn fail(&self, verb: BucketVerb, key: &'static str, fault: Fault) {
         self.link
             .choose(move |call| if call.verb == verb && call.about.starts_with(key) { fault } else { Fault::None });
     }
@@ -79,11 +79,15 @@ async fn bucket<S: Store>(t: &Fixture<S>) -> S::Bucket {
 }
 
 /// Writes a record again as it is, as a renewal that lands late does.
-async fn rewrite<B: Bucket>(bucket: &B, name: &str, version: coordproto::listing::Version) -> bool {
+async fn rewrite<B: Bucket>(bucket: &B, name: &str, version: coordproto::listing::KeyVersion) -> bool {
     let value = version.value.unwrap();
-    match bucket.put(resource(name).key(), Write::Value(value.clone()), Expect::At(version.revision)).await.unwrap() {
-        Put::Stored(_) => true,
-        Put::Conflict(found) => found.unwrap().value == Some(value),
+    match bucket
+        .put(resource(name).key(), WriteContent::Value(value.clone()), ExpectedRevision::At(version.revision))
+        .await
+        .unwrap()
+    {
+        PutAnswer::Stored(_) => true,
+        PutAnswer::Conflict(found) => found.unwrap().value == Some(value),
     }
 }
 
@@ -98,10 +102,11 @@ pub async fn binding_raises_the_age_and_keeps_the_lease_ttl<S: Store>(t: Fixture
             Err(Error::BadArgument(_))
         ));
     }
-    let Ok(Claim::Held(seat)) = Box::pin(early.claim_under(&presence, &terms(&early, "seat:a", "n1:1"))).await else {
+    let Ok(LeaseClaim::Held(seat)) = Box::pin(early.claim_under(&presence, &terms(&early, "seat:a", "n1:1"))).await
+    else {
         panic!("it is free")
     };
-    assert_eq!((early.renew(&seat).await, seat.seat_ttl()), (Ok(Renew::Extended), None));
+    assert_eq!((early.renew(&seat).await, seat.seat_ttl()), (Ok(RenewAnswer::Extended), None));
     for seat_ttl in [LONG * 5, LONG * 4] {
         t.leases().await.bind_seats(seat_ttl).await.unwrap();
     }
@@ -109,7 +114,7 @@ pub async fn binding_raises_the_age_and_keeps_the_lease_ttl<S: Store>(t: Fixture
     for leases in [&early, &t.leases().await] {
         assert_eq!((leases.lease_ttl(), leases.seat_ttl()), (LONG, Some(LONG * 5)));
     }
-    assert_eq!((early.renew(&seat).await, seat.seat_ttl()), (Ok(Renew::Extended), Some(LONG * 5)));
+    assert_eq!((early.renew(&seat).await, seat.seat_ttl()), (Ok(RenewAnswer::Extended), Some(LONG * 5)));
 }
 
 /// Reads, listings and names agree.
@@ -135,9 +140,11 @@ pub async fn bound_seat_ends_with_its_presence<S: Store>(t: Fixture<S>) {
 /// A deposed leader shows the presence as absent, of an earlier tenure, or expired.
 pub async fn stale_presence_frees_no_seat<S: Store>(t: Fixture<S>) {
     let node = Node::open(&t, LONG).await;
-    let [absent, earlier, expired] = [(); 3].map(|()| Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None));
-    let read = async |link: &Faulty<S>| t.leases_on(link, t.config()).await.get(&resource("node:n1")).await.unwrap();
-    assert_eq!(node.leases.release(&node.announce(LONG).await).await.unwrap(), Release::Released);
+    let [absent, earlier, expired] =
+        [(); 3].map(|()| FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None));
+    let read =
+        async |link: &FaultyStore<S>| t.leases_on(link, t.config()).await.get(&resource("node:n1")).await.unwrap();
+    assert_eq!(node.leases.release(&node.announce(LONG).await).await.unwrap(), ReleaseAnswer::Released);
     read(&earlier).await;
     let seat = node.bind(&node.announce(LONG).await, "seat:a").await;
     let reader = t.leases_on(&expired, t.config()).await;
@@ -149,7 +156,7 @@ pub async fn stale_presence_frees_no_seat<S: Store>(t: Fixture<S>) {
         read(&link).await;
         let (rival, mut fault) = (Node { leases: t.leases_on(&link, t.config()).await, link }, Some(fault));
         rival.link.choose(move |call| {
-            fault.take_if(|_| (call.verb, call.about) == (Verb::Read, "node.n1")).unwrap_or(Fault::None)
+            fault.take_if(|_| (call.verb, call.about) == (BucketVerb::Read, "node.n1")).unwrap_or(Fault::None)
         });
         assert!(!rival.takes(&t, &seat).await);
     }
@@ -166,7 +173,7 @@ pub async fn late_renewal_or_close_is_stored_and_never_both<S: Store>(t: Fixture
     };
     let (mut renewal, late) = (Some(expired().await), bucket.clone());
     rival.link.choose(move |call| {
-        if let Some(version) = renewal.take_if(|_| (call.verb, call.about) == (Verb::Put, "node.n1")) {
+        if let Some(version) = renewal.take_if(|_| (call.verb, call.about) == (BucketVerb::Put, "node.n1")) {
             assert!(crate::fixture::before_it_goes_on(rewrite(&late, "node:n1", version)));
         }
         Fault::None
@@ -182,7 +189,7 @@ pub async fn bind_without_a_reply_keeps_the_short_deadline_and_is_released<S: St
     let (node, rival) = (Node::open(&t, LONG).await, Node::open(&t, LONG).await);
     let (presence, keeper) = (node.announce(LONG).await, keeper(&t, &node));
     let short = LeaseRequest::new(resource("seat:a"), "n1:1", SHORT);
-    let Ok(Claim::Held(seat)) = Box::pin(node.leases.claim_under(&presence, &short)).await else {
+    let Ok(LeaseClaim::Held(seat)) = Box::pin(node.leases.claim_under(&presence, &short)).await else {
         panic!("it is free")
     };
     let (until, mut first) = (seat.good_until(), Some(Fault::DropReply));
@@ -199,8 +206,8 @@ pub async fn bind_without_a_reply_keeps_the_short_deadline_and_is_released<S: St
     rival.until_free(&t, "seat:a").await;
 }
 
-fn keeper<S: Store>(t: &Fixture<S>, node: &Node<S>) -> Keeper<Faulty<S>> {
-    Keeper::start(t.env.clone(), node.leases.clone(), t.env.now(), None)
+fn keeper<S: Store>(t: &Fixture<S>, node: &Node<S>) -> LeaseKeeper<FaultyStore<S>> {
+    LeaseKeeper::start(t.env.clone(), node.leases.clone(), t.env.now(), None)
 }
 
 /// Its presence lives throughout.
@@ -208,7 +215,7 @@ pub async fn seat_whose_own_writes_fail_stops_before_its_record_ends<S: Store>(t
     let (node, rival) = (Node::open(&t, SHORT).await, Node::open(&t, SHORT).await);
     let presence = keeper(&t, &node).keep(node.announce(SHORT).await, SHORT);
     let (began, seat) = (t.env.now(), node.bind(presence.handle(), "seat:a").await);
-    node.fail(Verb::Put, "seat.", Fault::DropRequest);
+    node.fail(BucketVerb::Put, "seat.", Fault::DropRequest);
     let _kept = keeper(&t, &node).keep(seat.clone(), SHORT);
     eventually(&t.env, "the seat moves", || async { rival.takes(&t, &seat).await.then_some(()) }).await;
     assert!(presence.is_held() && t.env.now().since(began) > SHORT * 3);
@@ -223,7 +230,7 @@ pub async fn seats_of_a_lost_presence_stay_lost_under_the_next<S: Store>(t: Fixt
     rival.until_free(&t, "seat:a").await;
     assert!(rival.takes(&t, &a).await);
     let second = node.announce(LONG).await;
-    assert_eq!(node.leases.renew(&b).await.unwrap(), Renew::Lost);
+    assert_eq!(node.leases.renew(&b).await.unwrap(), RenewAnswer::Lost);
     let again = node.bind(&second, "seat:b").await;
     assert!(again.epoch() > b.epoch() && !rival.takes(&t, &again).await);
 }
@@ -248,7 +255,7 @@ pub async fn conflict_and_new_status_keep_the_seat_bound<S: Store>(t: Fixture<S>
     let before = record().await;
     assert!(before.under.is_some());
     assert!(rewrite(&bucket, "seat:a", stored().await).await);
-    assert_eq!(node.leases.renew_with(&seat, "busy".into()).await.unwrap(), Renew::Extended);
+    assert_eq!(node.leases.renew_with(&seat, "busy".into()).await.unwrap(), RenewAnswer::Extended);
     assert_eq!(record().await, LeaseRecord { meta: Some("busy".into()), ..before });
     assert_eq!(seat.seat_ttl(), Some(LONG * 4));
 }
@@ -261,16 +268,16 @@ pub async fn burst_for_the_seats_of_a_dead_node_reads_them_in_one_batch<S: Store
     let rival = t.leases_on(&store, t.config()).await;
     let names = Vec::from_iter((0..22).map(|number| format!("seat:{number}")));
     for seat in &join_all(names.iter().map(|name| node.bind(&presence, name))).await[..2] {
-        assert_eq!(node.leases.release(seat).await.unwrap(), Release::Released);
+        assert_eq!(node.leases.release(seat).await.unwrap(), ReleaseAnswer::Released);
     }
     held(&node.leases, &terms(&node.leases, &names[0], "n3:1")).await;
     node.announce(SHORT).await;
     node.until_free(&t, "node:n1").await;
     let requests = Vec::from_iter(names.iter().map(|name| terms(&rival, name, "n2:1")));
     let answers = rival.claim_all(&requests).await;
-    assert!(matches!(answers[0], Ok(Claim::Refused(_))), "{:?}", answers[0]);
-    assert!(answers[1..].iter().all(|answer| matches!(answer, Ok(Claim::Held(_)))), "{answers:?}");
-    t.costs(seat_calls.take(), Calls { copy: 1, put: 21, read: 1, ..Calls::default() });
+    assert!(matches!(answers[0], Ok(LeaseClaim::Refused(_))), "{:?}", answers[0]);
+    assert!(answers[1..].iter().all(|answer| matches!(answer, Ok(LeaseClaim::Held(_)))), "{answers:?}");
+    t.costs(seat_calls.take(), RequestCounts { copy: 1, put: 21, read: 1, ..RequestCounts::default() });
     let made = presence_calls.take();
     assert!(!t.counts || made.put == 1 && made.read <= 2, "{made:?}");
 }
@@ -281,7 +288,7 @@ pub async fn many_seats_are_bound_by_their_first_renewal<S: Store>(t: Fixture<S>
     let presence = node.announce(LONG).await;
     let requests = ["seat:a", "lock:a"].map(|name| terms(&node.leases, name, "n1:1"));
     let answers = node.leases.claim_all_under(&presence, &requests).await;
-    let [Ok(Claim::Held(seat)), Err(coordproto::answer::Error::BadArgument(_))] = &answers[..] else {
+    let [Ok(LeaseClaim::Held(seat)), Err(coordproto::answer::Error::BadArgument(_))] = &answers[..] else {
         panic!("{answers:?}")
     };
     node.renew(seat).await;

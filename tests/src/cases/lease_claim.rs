@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::key::{Class, KEY_BYTES_MAX, Resource};
+use coordproto::key::{KEY_BYTES_MAX, KeyClass, Resource};
 use coordproto::record::hints::HintRecord;
 use coordproto::slot::DUTY_TTL_MAX;
-use engine::lease::{Claim, LeaseRequest, Refusal, Release, Renew};
-use engine::store::counting::Calls;
+use engine::lease::{LeaseClaim, LeaseRequest, Refusal, ReleaseAnswer, RenewAnswer};
+use engine::store::counting::RequestCounts;
 use engine::store::{ReadConsistency, Store};
 use engine::tasks;
 use futures_util::future::join_all;
@@ -64,8 +64,8 @@ pub async fn the_holders_own_claim_again_keeps_its_epoch<S: Store>(t: Fixture<S>
         assert!(after.acquired_at.is_some());
         assert!(after.deadline > before.deadline);
         let stale = first;
-        assert_eq!(leases.renew(&stale).await.unwrap(), Renew::Extended, "it is the same tenure");
-        assert_eq!(leases.renew(&again).await.unwrap(), Renew::Extended);
+        assert_eq!(leases.renew(&stale).await.unwrap(), RenewAnswer::Extended, "it is the same tenure");
+        assert_eq!(leases.renew(&again).await.unwrap(), RenewAnswer::Extended);
     }
 }
 
@@ -78,7 +78,7 @@ pub async fn released_resource_is_granted_with_a_higher_token<S: Store>(t: Fixtu
             let lease = held(&leases, &terms(&leases, name, owner)).await;
             assert!(lease.epoch() > last_token, "{name}");
             last_token = lease.epoch();
-            assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+            assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
             assert_eq!(leases.get(&resource(name)).await.unwrap(), None);
         }
     }
@@ -108,8 +108,8 @@ pub async fn a_live_lease_is_never_stolen<S: Store>(t: Fixture<S>) {
         let granted = eventually(&t.env, "a peer is granted", || async {
             let short = LeaseRequest::new(resource(name), "n2:1", Duration::from_secs(1));
             match leases.claim(&short).await {
-                Ok(Claim::Held(_)) => Some(t.env.now()),
-                Ok(Claim::Refused(_)) => None,
+                Ok(LeaseClaim::Held(_)) => Some(t.env.now()),
+                Ok(LeaseClaim::Refused(_)) => None,
                 // The broker took longer than this short lease lasts. The claim rolls back what it wrote.
                 Err(Error::Unknown(Unknown { cause: Cause::Contended { .. }, .. })) => None,
                 Err(error) => panic!("{error}"),
@@ -145,8 +145,8 @@ pub async fn a_short_lease_ends_at_its_own_deadline<S: Store>(t: Fixture<S>) {
         })
         .await;
         assert_eq!(leases.list(&class(resource(name).class()), &ReadConsistency::Leader).await.unwrap(), [], "{name}");
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost, "{name}: a lapsed lease is not renewed");
-        assert_eq!(leases.release(&lease).await.unwrap(), Release::NotHeld, "{name}");
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost, "{name}: a lapsed lease is not renewed");
+        assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
         let next = held(&leases, &LeaseRequest::new(resource(name), "n2:1", ttl)).await;
         assert!(next.epoch() > lease.epoch(), "{name}");
     }
@@ -217,7 +217,7 @@ pub async fn awkward_names_survive_the_trip<S: Store>(t: Fixture<S>) {
 
 /// A bad argument is refused before any write.
 pub async fn bad_arguments_are_refused_before_any_write<S: Store>(t: Fixture<S>) {
-    let counting = engine::store::counting::Counting::new(t.store.clone());
+    let counting = engine::store::counting::CountingStore::new(t.store.clone());
     let leases = t.leases_on(&counting, t.config()).await;
     counting.take();
     let good = LeaseRequest::new(resource("seat:a"), "n1:1", leases.lease_ttl());
@@ -231,7 +231,7 @@ pub async fn bad_arguments_are_refused_before_any_write<S: Store>(t: Fixture<S>)
     ] {
         assert!(matches!(leases.claim(&bad).await, Err(Error::BadArgument(_))), "{}", bad.resource);
     }
-    assert!(Class::parse(&"x".repeat(KEY_BYTES_MAX)).is_err(), "a class too long to have a member");
+    assert!(KeyClass::parse(&"x".repeat(KEY_BYTES_MAX)).is_err(), "a class too long to have a member");
     for name in ["", "seat", "seat:", ":a", "se at:a", "*:a", &format!("seat:{}", "x".repeat(5_000))] {
         assert!(Resource::parse(name).is_err(), "{name:?}");
     }
@@ -257,7 +257,7 @@ pub async fn claim_replaces_the_stored_meta<S: Store>(t: Fixture<S>) {
     claim("n1:1", Some(serde_json::json!({"v": 1}))).await;
     claim("n1:1", None).await;
     let lease = claim("n1:1", Some(serde_json::json!(2))).await;
-    assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+    assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
     claim("n3:1", None).await;
 }
 
@@ -280,22 +280,22 @@ pub async fn claim_expects_no_record_or_what_its_process_saw_last<S: Store>(t: F
     let ask = |name| terms(&leases, name, "n1:1");
 
     let lease = held(&leases, &ask("seat:fresh")).await;
-    t.costs(calls.take(), Calls { put: 1, ..Calls::default() });
-    assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+    t.costs(calls.take(), RequestCounts { put: 1, ..RequestCounts::default() });
+    assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
     calls.take();
     held(&leases, &ask("seat:fresh")).await;
-    t.costs(calls.take(), Calls { put: 1, ..Calls::default() });
+    t.costs(calls.take(), RequestCounts { put: 1, ..RequestCounts::default() });
 
     let of_peer = held(&peer, &terms(&peer, "seat:a", "n2:1")).await;
     let before = peer.get(of_peer.resource()).await.unwrap();
     for put in [1, 0] {
         refused(&leases, &ask("seat:a")).await;
-        t.costs(calls.take(), Calls { put, read: 1, ..Calls::default() });
+        t.costs(calls.take(), RequestCounts { put, read: 1, ..RequestCounts::default() });
     }
     assert_eq!(peer.get(of_peer.resource()).await.unwrap(), before);
-    assert_eq!(peer.release(&of_peer).await.unwrap(), Release::Released);
+    assert_eq!(peer.release(&of_peer).await.unwrap(), ReleaseAnswer::Released);
     held(&leases, &ask("seat:a")).await;
-    t.costs(calls.take(), Calls { put: 1, read: 1, ..Calls::default() });
+    t.costs(calls.take(), RequestCounts { put: 1, read: 1, ..RequestCounts::default() });
 }
 
 /// A listing holds the live leases of one class, in the order of their keys, and nothing else.
@@ -305,7 +305,7 @@ pub async fn a_class_lists_its_live_leases<S: Store>(t: Fixture<S>) {
         held(&leases, &terms(&leases, name, "n1:1")).await;
     }
     let gone = held(&leases, &terms(&leases, "seat:gone", "n1:1")).await;
-    assert_eq!(leases.release(&gone).await.unwrap(), Release::Released);
+    assert_eq!(leases.release(&gone).await.unwrap(), ReleaseAnswer::Released);
     let names = |views: Vec<engine::lease::LeaseView>| {
         views.into_iter().map(|view| view.resource.name().to_owned()).collect::<Vec<_>>()
     };
@@ -330,8 +330,8 @@ pub async fn thirty_two_claims_at_once_have_one_winner<S: Store>(t: Fixture<S>) 
         let epochs: Vec<u64> = answers
             .iter()
             .filter_map(|claim| match claim {
-                Claim::Held(lease) => Some(lease.epoch()),
-                Claim::Refused(_) => None,
+                LeaseClaim::Held(lease) => Some(lease.epoch()),
+                LeaseClaim::Refused(_) => None,
             })
             .collect();
         let view = leases.get(&resource(name)).await.unwrap().expect("held");
@@ -366,10 +366,10 @@ pub async fn no_epoch_is_given_to_two_owners<S: Store>(t: Fixture<S>) {
                 let mut tenures = 0;
                 while tenures < 150 {
                     match leases.claim(&ask).await.expect("a definite answer") {
-                        Claim::Refused(_) => env.sleep(env.jitter(Duration::from_millis(4))).await,
-                        Claim::Held(lease) => {
+                        LeaseClaim::Refused(_) => env.sleep(env.jitter(Duration::from_millis(4))).await,
+                        LeaseClaim::Held(lease) => {
                             given.lock().push(lease.epoch());
-                            assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+                            assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
                             tenures += 1;
                         }
                     }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use engine::Coordination;
 use engine::coordination::waiters::{WaitError, WaitLimits};
-use engine::lease::{Claim, Grant, LeaseRequest, Occupant, Renew};
+use engine::lease::{CurrentHolder, DelegatedGrant, LeaseClaim, LeaseRequest, RenewAnswer};
 use engine::store::Store;
-use engine::store::counting::{Calls, Counting};
+use engine::store::counting::{CountingStore, RequestCounts};
 
 use super::coordination::node;
 use crate::{Fixture, class, eventually, resource};
@@ -23,7 +23,7 @@ async fn acquire<S: Store>(
     t: &Fixture<impl Store>,
     node: &Coordination<S>,
     terms: &LeaseRequest,
-) -> Result<Result<Grant, Occupant>, Error> {
+) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
     match node.queued().acquire(terms, t.env.now(), WaitLimits::new(1, 1), &|| false).await {
         Ok(answer) => Ok(answer),
         Err(WaitError::Store(error)) => Err(error),
@@ -32,13 +32,13 @@ async fn acquire<S: Store>(
 }
 
 /// The fencing token of the caller, or the holder.
-fn told(answer: Result<Result<Grant, Occupant>, Error>) -> Result<u64, Option<String>> {
+fn told(answer: Result<Result<DelegatedGrant, CurrentHolder>, Error>) -> Result<u64, Option<String>> {
     answer.expect("an answer").map(|grant| grant.epoch).map_err(|occupant| occupant.owner)
 }
 
 /// A process that never saw a tenure renews it in two requests, and only for its holder and its token.
 pub async fn any_process_continues_a_tenure<S: Store>(t: Fixture<S>) {
-    let (store, name) = (Counting::new(t.store.clone()), resource("lock:a"));
+    let (store, name) = (CountingStore::new(t.store.clone()), resource("lock:a"));
     let (first, second) = (node(&t, "n1").await, t.leases_on(&store, t.config()).await);
     let (terms, ann) = (LeaseRequest::new(name.clone(), "ann", LONG), Err(Some("ann".to_owned())));
     let token = told(acquire(&t, &first, &terms).await).expect("it is free");
@@ -46,7 +46,7 @@ pub async fn any_process_continues_a_tenure<S: Store>(t: Fixture<S>) {
     second.names(&class("node")).await.unwrap();
     store.take();
     assert_eq!(told(second.delegated().renew(&name, token, is_ann).await), Ok(token));
-    t.costs(store.take(), Calls { read: 1, put: 1, ..Calls::default() });
+    t.costs(store.take(), RequestCounts { read: 1, put: 1, ..RequestCounts::default() });
     assert!(first.delegated().get(&name).await.unwrap().unwrap().revision > before.revision);
 
     assert_eq!(told(second.delegated().renew(&name, token + 1, is_ann).await), ann);
@@ -76,19 +76,19 @@ pub async fn expired_tenure_is_not_renewed<S: Store>(t: Fixture<S>) {
 
 /// A bar takes three requests, and its repeat writes nothing. The holder can neither renew nor claim past it.
 pub async fn bar_stops_a_library_holder_and_keeps_its_deadline<S: Store>(t: Fixture<S>) {
-    let (store, name) = (Counting::new(t.store.clone()), resource("lock:a"));
+    let (store, name) = (CountingStore::new(t.store.clone()), resource("lock:a"));
     let (holder, operator) = (t.leases().await, t.leases_on(&store, t.config()).await);
     let terms = LeaseRequest::new(name.clone(), "ann", LONG);
-    let Claim::Held(lease) = holder.claim(&terms).await.unwrap() else { panic!("it is free") };
+    let LeaseClaim::Held(lease) = holder.claim(&terms).await.unwrap() else { panic!("it is free") };
     let before = holder.get(&name).await.unwrap().unwrap();
     operator.names(&class("node")).await.unwrap();
     store.take();
     for put in [1, 0] {
         assert!(operator.delegated().bar(&name, lease.epoch()).await.unwrap().is_ok());
-        t.costs(store.take(), Calls { read: 1, standing: 1, put, ..Calls::default() });
+        t.costs(store.take(), RequestCounts { read: 1, standing: 1, put, ..RequestCounts::default() });
     }
-    assert!(matches!(holder.claim(&terms).await, Ok(Claim::Refused(_))));
-    assert_eq!(holder.renew(&lease).await, Ok(Renew::Lost));
+    assert!(matches!(holder.claim(&terms).await, Ok(LeaseClaim::Refused(_))));
+    assert_eq!(holder.renew(&lease).await, Ok(RenewAnswer::Lost));
     assert_eq!(
         told(holder.delegated().renew(&name, lease.epoch(), |_, _| true).await),
         Err(Some("ann (barred)".to_owned()))

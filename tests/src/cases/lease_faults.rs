@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Landing, Unknown};
 use engine::env::Env;
-use engine::lease::{Claim, Lease, LeaseRequest, LeaseState, Leases, Refusal, Release, Renew};
+use engine::lease::{LeaseClaim, LeaseRequest, LeaseState, Leases, Refusal, ReleaseAnswer, RenewAnswer, Tenure};
 use engine::safe_default::OrSafeDefault;
-use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
-use engine::store::{Expect, ReadConsistency, Store};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultRates, FaultyStore};
+use engine::store::{ExpectedRevision, ReadConsistency, Store};
 use engine::tasks;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -22,31 +22,31 @@ use crate::{Fixture, before_it_goes_on, behind_once, class, eventually, held, re
 /// Leases on a store with faults from `choose`, and leases directly on the store.
 async fn pair<S: Store>(
     t: &Fixture<S>,
-    choose: impl FnMut(&Call<'_>) -> Fault + Send + 'static,
-) -> (Faulty<S>, Leases<Faulty<S>>, Leases<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    choose: impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static,
+) -> (FaultyStore<S>, Leases<FaultyStore<S>>, Leases<S>) {
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let leases = t.leases_on(&faulty, t.config()).await;
     faulty.choose(choose);
     (faulty, leases, t.leases().await)
 }
 
 /// Injects `fault` into the next write of a lease.
-pub(super) fn at_first_write(fault: Fault) -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
+pub(super) fn at_first_write(fault: Fault) -> impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static {
     let mut fault = Some(fault);
     move |call| fault.take_if(|_| is_lease_write(call)).unwrap_or(Fault::None)
 }
 
 /// A claim can also write to `epochs`, if a slow broker has let its check lapse.
-fn is_lease_write(call: &Call<'_>) -> bool {
-    call.verb == Verb::Put && !call.bucket.ends_with("_epochs")
+fn is_lease_write(call: &BucketCall<'_>) -> bool {
+    call.verb == BucketVerb::Put && !call.bucket.ends_with("_epochs")
 }
 
 /// Waits until a peer is granted the resource of an unfinished claim.
-async fn peer_is_granted<S: Store>(t: &Fixture<S>, leases: &Leases<S>, name: &str) -> Lease {
+async fn peer_is_granted<S: Store>(t: &Fixture<S>, leases: &Leases<S>, name: &str) -> Tenure {
     eventually(&t.env, "a peer is granted", || async {
         match leases.claim(&terms(leases, name, "peer:1")).await.unwrap() {
-            Claim::Held(lease) => Some(lease),
-            Claim::Refused(_) => None,
+            LeaseClaim::Held(lease) => Some(lease),
+            LeaseClaim::Refused(_) => None,
         }
     })
     .await
@@ -81,9 +81,9 @@ pub async fn a_store_that_cannot_be_asked_is_unknown_in_every_verb<S: Store>(t: 
         unknown(leases.hints(&["a"]).await.unwrap_err());
         faulty.choose(|_| Fault::None);
         let answer = leases.renew(&lease).await;
-        assert_eq!(answer.clone().unwrap(), Renew::Extended, "the lease was held all along");
+        assert_eq!(answer.clone().unwrap(), RenewAnswer::Extended, "the lease was held all along");
         assert_eq!(lease.state_after(&answer, &t.env), LeaseState::Valid { until: lease.good_until() });
-        assert_eq!(lease.state_after(&Ok(Renew::Lost), &t.env), LeaseState::Expired);
+        assert_eq!(lease.state_after(&Ok(RenewAnswer::Lost), &t.env), LeaseState::Expired);
         faulty.choose(move |_| fault);
         unknown(leases.release(&lease).await.unwrap_err());
         faulty.choose(|_| Fault::None);
@@ -101,8 +101,8 @@ pub async fn an_unanswered_renewal_may_still_land<S: Store>(t: Fixture<S>) {
     let unknown = leases.renew(&lease).await.unwrap_err();
     assert_eq!((unknown.op, &*unknown.resource, unknown.landing), ("renew", "seat:a", Landing::InFlight));
     faulty.choose(|_| Fault::None);
-    assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Extended, "the straggler was our own");
-    assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+    assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended, "the straggler was our own");
+    assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
 }
 
 /// A claim that loses the reply to its write is unknown, and rolls back.
@@ -114,7 +114,7 @@ pub async fn a_claim_without_an_answer_gives_the_resource_back<S: Store>(t: Fixt
                 let (faulty, leases, direct) = pair(&t, |_| Fault::None).await;
                 if was_released {
                     let former = held(&leases, &terms(&leases, &name, "n0:1")).await;
-                    assert_eq!(leases.release(&former).await.unwrap(), Release::Released);
+                    assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::Released);
                 }
                 faulty.choose(at_first_write(fault));
                 let answer = leases.claim(&terms(&leases, &name, "n1:1")).await.unwrap_err();
@@ -127,7 +127,7 @@ pub async fn a_claim_without_an_answer_gives_the_resource_back<S: Store>(t: Fixt
                 .await;
                 let view = direct.get(&resource(&name)).await.unwrap().expect("held");
                 assert_eq!((view.owner.as_str(), view.epoch), ("peer:1", lease.epoch()), "{name}");
-                assert_eq!(direct.renew(&lease).await.unwrap(), Renew::Extended, "{name}");
+                assert_eq!(direct.renew(&lease).await.unwrap(), RenewAnswer::Extended, "{name}");
             }
         }
     }
@@ -157,7 +157,7 @@ pub async fn an_abandoned_claim_leaves_the_next_one_granted<S: Store>(t: Fixture
         let answer = t.env.within(cut, cancelled).await.unwrap_or(None);
         drop(claim);
         if let Some(answer) = answer {
-            assert!(matches!(answer.unwrap(), Claim::Held(_)));
+            assert!(matches!(answer.unwrap(), LeaseClaim::Held(_)));
             finished += 1;
         }
         let mine = held(&leases, &terms(&leases, &name, "n1:1")).await;
@@ -180,12 +180,12 @@ pub async fn a_stale_read_loses_no_lease<S: Store>(t: Fixture<S>) {
     leases.get(&resource(name)).await.unwrap();
     // Another handle renews the same lease. This handle's revision is outdated, so its renewal must read the record.
     let twin = held(&direct, &terms(&direct, name, "n1:1")).await;
-    assert_eq!((twin.epoch(), direct.renew(&twin).await.unwrap()), (lease.epoch(), Renew::Extended));
+    assert_eq!((twin.epoch(), direct.renew(&twin).await.unwrap()), (lease.epoch(), RenewAnswer::Extended));
     leases.get(&resource(name)).await.unwrap();
     for fault in [Fault::Stale, Fault::Before] {
-        faulty.choose(move |call| if call.verb == Verb::Read { fault } else { Fault::None });
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Extended, "{fault:?}");
-        assert_eq!(direct.renew(&twin).await.unwrap(), Renew::Extended);
+        faulty.choose(move |call| if call.verb == BucketVerb::Read { fault } else { Fault::None });
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended, "{fault:?}");
+        assert_eq!(direct.renew(&twin).await.unwrap(), RenewAnswer::Extended);
     }
 }
 
@@ -194,7 +194,7 @@ pub async fn a_listing_from_the_past_leaves_nobody_out<S: Store>(t: Fixture<S>) 
     let (faulty, leases, direct) = pair(&t, |_| Fault::None).await;
     for name in ["seat:a", "node:a", "worker:a"] {
         let former = held(&direct, &terms(&direct, name, "n1:1")).await;
-        assert_eq!(direct.release(&former).await.unwrap(), Release::Released);
+        assert_eq!(direct.release(&former).await.unwrap(), ReleaseAnswer::Released);
         leases.get(&resource(name)).await.unwrap();
         let holder = held(&direct, &terms(&direct, name, "n2:1")).await;
         // The faulty store has now seen the lease as free, and can return that later.
@@ -216,7 +216,7 @@ pub async fn one_lost_reply_is_not_a_lost_lease<S: Store>(t: Fixture<S>) {
     let mut unknown = 0;
     for _ in 0..5 {
         match leases.renew(&lease).await {
-            Ok(answer) => assert_eq!(answer, Renew::Extended),
+            Ok(answer) => assert_eq!(answer, RenewAnswer::Extended),
             Err(_) => unknown += 1,
         }
     }
@@ -239,54 +239,55 @@ pub async fn no_fault_breaks_the_fence<S: Store>(t: Fixture<S>) {
         let given: Arc<Mutex<HashMap<u64, String>>> = Arc::default();
         // Opens the buckets before any fault.
         t.leases().await;
-        let workers = (0..6).map(|worker| {
-            let (given, env, name) = (given.clone(), env.clone(), name.clone());
-            let (store, config) = (t.store.clone(), t.config());
-            tasks::spawn(async move {
-                let leases = Leases::open(env.clone(), &store, &config).await.expect("the buckets open");
-                let faults = Faulty::seeded(store, env.clone(), odds);
-                // Opening may meet a fault too, and then returns unknown. The worker tries again, so that all six claim.
-                let faulty = eventually(&env, "an opening meets no fault", || async {
-                    match Leases::open(env.clone(), &faults, &config).await {
-                        Ok(faulty) => Some(faulty),
-                        Err(error) => {
-                            assert!(error.to_string().contains("unknown"), "{error}");
-                            None
+        let workers =
+            (0..6).map(|worker| {
+                let (given, env, name) = (given.clone(), env.clone(), name.clone());
+                let (store, config) = (t.store.clone(), t.config());
+                tasks::spawn(async move {
+                    let leases = Leases::open(env.clone(), &store, &config).await.expect("the buckets open");
+                    let faults = FaultyStore::seeded(store, env.clone(), odds);
+                    // Opening may meet a fault too, and then returns unknown. The worker tries again, so that all six claim.
+                    let faulty = eventually(&env, "an opening meets no fault", || async {
+                        match Leases::open(env.clone(), &faults, &config).await {
+                            Ok(faulty) => Some(faulty),
+                            Err(error) => {
+                                assert!(error.to_string().contains("unknown"), "{error}");
+                                None
+                            }
                         }
+                    })
+                    .await;
+                    let ask = LeaseRequest::new(resource(&name), format!("n{worker}:1"), leases.lease_ttl());
+                    for _ in 0..40 {
+                        match faulty.claim(&ask).await {
+                            Ok(LeaseClaim::Held(lease)) => {
+                                let before = given.lock().insert(lease.epoch(), ask.owner.to_string());
+                                assert!(
+                                    before.is_none_or(|owner| *owner == *ask.owner),
+                                    "epoch {} given twice",
+                                    lease.epoch()
+                                );
+                                if let Ok(answer) = faulty.renew(&lease).await {
+                                    // Only a rollback by the same owner may end the lease. Others cannot claim what is held.
+                                    if answer == RenewAnswer::Lost {
+                                        let stands = leases.get(&resource(&name)).await.unwrap();
+                                        assert!(stands.is_none_or(
+                                            |v| (v.owner, v.epoch) != (ask.owner.to_string(), lease.epoch())
+                                        ));
+                                    }
+                                }
+                                let _unknown_lapses_by_itself = faulty.release(&lease).await;
+                            }
+                            Ok(LeaseClaim::Refused(Refusal::Held { by, .. })) => {
+                                assert_ne!(*by, *ask.owner, "a winner told no")
+                            }
+                            Err(Error::Unknown(_)) => {}
+                            Err(Error::BadArgument(error)) => panic!("{error}"),
+                        }
+                        env.sleep(env.jitter(Duration::from_millis(3))).await;
                     }
                 })
-                .await;
-                let ask = LeaseRequest::new(resource(&name), format!("n{worker}:1"), leases.lease_ttl());
-                for _ in 0..40 {
-                    match faulty.claim(&ask).await {
-                        Ok(Claim::Held(lease)) => {
-                            let before = given.lock().insert(lease.epoch(), ask.owner.to_string());
-                            assert!(
-                                before.is_none_or(|owner| *owner == *ask.owner),
-                                "epoch {} given twice",
-                                lease.epoch()
-                            );
-                            if let Ok(answer) = faulty.renew(&lease).await {
-                                // Only a rollback by the same owner may end the lease. Others cannot claim what is held.
-                                if answer == Renew::Lost {
-                                    let stands = leases.get(&resource(&name)).await.unwrap();
-                                    assert!(
-                                        stands.is_none_or(
-                                            |v| (v.owner, v.epoch) != (ask.owner.to_string(), lease.epoch())
-                                        )
-                                    );
-                                }
-                            }
-                            let _unknown_lapses_by_itself = faulty.release(&lease).await;
-                        }
-                        Ok(Claim::Refused(Refusal::Held { by, .. })) => assert_ne!(*by, *ask.owner, "a winner told no"),
-                        Err(Error::Unknown(_)) => {}
-                        Err(Error::BadArgument(error)) => panic!("{error}"),
-                    }
-                    env.sleep(env.jitter(Duration::from_millis(3))).await;
-                }
-            })
-        });
+            });
         join_all(workers.map(tasks::Task::join)).await;
         assert!(!given.lock().is_empty(), "somebody held it");
     }
@@ -294,7 +295,7 @@ pub async fn no_fault_breaks_the_fence<S: Store>(t: Fixture<S>) {
 
 /// Of a hundred concurrent writes with one expected revision, exactly one is stored.
 pub async fn one_expectation_is_met_once<S: Store>(t: Fixture<S>) {
-    use engine::store::{Bucket, BucketSpec, Put, Write};
+    use engine::store::{Bucket, BucketSpec, PutAnswer, WriteContent};
     let spec = BucketSpec { name: format!("{}_x", t.prefix), age: None, raise_age: false, replicas: t.replicas };
     let bucket = t.store.open(&spec).await.unwrap();
     let key = resource("seat:a").key().clone();
@@ -303,16 +304,16 @@ pub async fn one_expectation_is_met_once<S: Store>(t: Fixture<S>) {
         let writes = (0..100).map(|i| {
             let (bucket, key) = (bucket.clone(), key.clone());
             tasks::spawn(async move {
-                let value = Write::Value(format!("{round}-{i}").into());
-                bucket.put(&key, value, Expect::At(stands)).await.expect("a definite answer")
+                let value = WriteContent::Value(format!("{round}-{i}").into());
+                bucket.put(&key, value, ExpectedRevision::At(stands)).await.expect("a definite answer")
             })
         });
         let stored: Vec<u64> = join_all(writes.map(tasks::Task::join))
             .await
             .into_iter()
             .filter_map(|put| match put {
-                Put::Stored(revision) => Some(revision),
-                Put::Conflict(_) => None,
+                PutAnswer::Stored(revision) => Some(revision),
+                PutAnswer::Conflict(_) => None,
             })
             .collect();
         assert_eq!(stored.len(), 1, "round {round}: {stored:?}");
@@ -327,17 +328,17 @@ pub async fn a_give_back_is_not_settled_by_the_past<S: Store>(t: Fixture<S>) {
         let (faulty, leases, direct) = pair(&t, |_| Fault::None).await;
         let former = held(&direct, &terms(&direct, name, "n0:1")).await;
         leases.get(&resource(name)).await.unwrap();
-        assert_eq!(direct.release(&former).await.unwrap(), Release::Released);
+        assert_eq!(direct.release(&former).await.unwrap(), ReleaseAnswer::Released);
         leases.get(&resource(name)).await.unwrap();
         // The first write expects no record. The second is stored, but its reply is lost. The rollback's first read returns
         // the former holder's record.
         let (mut writes, mut reads) = (0, 0);
         faulty.choose(move |call| {
             writes += usize::from(is_lease_write(call));
-            reads += usize::from(call.verb == Verb::Read && !call.bucket.ends_with("_epochs") && writes > 2);
+            reads += usize::from(call.verb == BucketVerb::Read && !call.bucket.ends_with("_epochs") && writes > 2);
             match call.verb {
-                Verb::Put if writes == 2 => Fault::DropReply,
-                Verb::Read if reads == 1 => Fault::Stale,
+                BucketVerb::Put if writes == 2 => Fault::DropReply,
+                BucketVerb::Read if reads == 1 => Fault::Stale,
                 _ => Fault::None,
             }
         });
@@ -352,18 +353,19 @@ pub async fn a_lost_race_is_not_told_from_the_past<S: Store>(t: Fixture<S>) {
     let name = "seat:a";
     let former = held(&direct, &terms(&direct, name, "n0:1")).await;
     leases.get(&resource(name)).await.unwrap();
-    assert_eq!(direct.release(&former).await.unwrap(), Release::Released);
+    assert_eq!(direct.release(&former).await.unwrap(), ReleaseAnswer::Released);
     leases.get(&resource(name)).await.unwrap();
     let (mut writes, mut reads) = (0, 0);
     faulty.choose(move |call| {
-        writes += usize::from(call.verb == Verb::Put);
-        reads +=
-            usize::from(call.verb == Verb::Read && call.about.starts_with("seat") && call.bucket.ends_with("leases"));
-        if call.verb == Verb::Put && writes == 1 {
+        writes += usize::from(call.verb == BucketVerb::Put);
+        reads += usize::from(
+            call.verb == BucketVerb::Read && call.about.starts_with("seat") && call.bucket.ends_with("leases"),
+        );
+        if call.verb == BucketVerb::Put && writes == 1 {
             // The rival's claim is stored first.
             before_it_goes_on(held(&direct, &terms(&direct, name, "n2:1")));
         }
-        if call.verb == Verb::Read && reads == 1 { Fault::Stale } else { Fault::None }
+        if call.verb == BucketVerb::Read && reads == 1 { Fault::Stale } else { Fault::None }
     });
     let refusal = refused(&leases, &terms(&leases, name, "n1:1")).await;
     assert!(matches!(&refusal, Refusal::Held { by, .. } if by == "n2:1"), "{refusal}");
@@ -377,7 +379,7 @@ pub async fn claim_that_loses_many_races_for_a_free_lease_gets_a_definite_answer
         if is_lease_write(call) && races.next().is_some() {
             before_it_goes_on(async {
                 let lease = held(&peer, &terms(&peer, "seat:a", "n2:1")).await;
-                assert_eq!(peer.release(&lease).await.unwrap(), Release::Released);
+                assert_eq!(peer.release(&lease).await.unwrap(), ReleaseAnswer::Released);
             });
         }
         Fault::None
@@ -386,7 +388,7 @@ pub async fn claim_that_loses_many_races_for_a_free_lease_gets_a_definite_answer
     let claim = leases.claim(&terms(&leases, "seat:a", "n1:1")).await;
     // On a slow broker the races can outlast the claim's deadline.
     let is_late = !t.leaps && t.env.now().since(began) >= Duration::from_secs(5);
-    assert!(matches!(claim, Ok(Claim::Held(_))) || is_late, "{claim:?}");
+    assert!(matches!(claim, Ok(LeaseClaim::Held(_))) || is_late, "{claim:?}");
 }
 
 /// An unknown renewal or release is in doubt when one of its writes may still be applied.
@@ -401,13 +403,13 @@ pub async fn an_unknown_after_a_doubtful_refusal_may_still_land<S: Store>(t: Fix
         let bucket = t.store.open(&spec).await.unwrap();
         bucket.purge(resource(name).key(), u64::MAX - 1).await.unwrap();
         // An empty reply may come from a stale replica while the leader stores the write.
-        faulty.choose(|call| if call.verb == Verb::Read { Fault::DropRequest } else { Fault::None });
+        faulty.choose(|call| if call.verb == BucketVerb::Read { Fault::DropRequest } else { Fault::None });
         let renewal = leases.renew(&lease).await.unwrap_err();
         assert_eq!((renewal.op, renewal.landing), ("renew", Landing::InFlight));
         let release = leases.release(&lease).await.unwrap_err();
         assert_eq!((release.op, release.landing), ("release", Landing::InFlight));
         faulty.choose(|_| Fault::None);
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost);
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost);
     }
 }
 
@@ -415,7 +417,7 @@ pub async fn an_unknown_after_a_doubtful_refusal_may_still_land<S: Store>(t: Fix
 pub async fn a_give_back_touches_no_other_owners_lease<S: Store>(t: Fixture<S>) {
     let open = async || {
         let env = Env::seeded(7);
-        let faulty = Faulty::new(t.store.clone(), env.clone(), |_| Fault::None);
+        let faulty = FaultyStore::new(t.store.clone(), env.clone(), |_| Fault::None);
         (faulty.clone(), Leases::open(env, &faulty, &t.config()).await.expect("the buckets open"))
     };
     // The process that creates the bases draws more random numbers than a later one.
@@ -426,15 +428,15 @@ pub async fn a_give_back_touches_no_other_owners_lease<S: Store>(t: Fixture<S>) 
     let (in_use, looks) = (Arc::downgrade(&grants), looked.clone());
     let mut writes = 0;
     faulty.choose(move |call| {
-        writes += usize::from(call.verb == Verb::Put);
+        writes += usize::from(call.verb == BucketVerb::Put);
         match call.verb {
-            Verb::Put if writes == 1 => return Fault::DropRequest,
+            BucketVerb::Put if writes == 1 => return Fault::DropRequest,
             // The peer's claim is stored before the rollback.
-            Verb::Put if writes == 2 => {
+            BucketVerb::Put if writes == 2 => {
                 *grants.lock() = Some(before_it_goes_on(held(&peer, &terms(&peer, "seat:a", "n2:1"))));
             }
             // The rollback reads the record.
-            Verb::Read if writes == 2 => looks.store(true, Ordering::Relaxed),
+            BucketVerb::Read if writes == 2 => looks.store(true, Ordering::Relaxed),
             _ => {}
         }
         Fault::None
@@ -444,7 +446,7 @@ pub async fn a_give_back_touches_no_other_owners_lease<S: Store>(t: Fixture<S>) 
     eventually(&t.env, "the give-back is over", || async { (in_use.strong_count() == 1).then_some(()) }).await;
     assert!(looked.load(Ordering::Relaxed), "its release was refused");
     let lease = granted.lock().take().expect("the peer was granted");
-    assert_eq!(other.renew(&lease).await.unwrap(), Renew::Extended);
+    assert_eq!(other.renew(&lease).await.unwrap(), RenewAnswer::Extended);
 }
 
 /// A claim lost to another claim of its owner, and then lost a reply. Its rollback leaves the other lease alone.
@@ -456,11 +458,11 @@ pub async fn a_give_back_spares_what_a_sibling_was_granted<S: Store>(t: Fixture<
     let in_use = Arc::downgrade(&grants);
     let mut writes = 0;
     faulty.choose(move |call| {
-        writes += usize::from(call.verb == Verb::Put);
+        writes += usize::from(call.verb == BucketVerb::Put);
         match (call.verb, writes) {
             // The sibling's claim is stored first.
-            (Verb::Put, 1) => *grants.lock() = Some(before_it_goes_on(held(&sibling, &asks))),
-            (Verb::Put, 2) => return Fault::DropReply,
+            (BucketVerb::Put, 1) => *grants.lock() = Some(before_it_goes_on(held(&sibling, &asks))),
+            (BucketVerb::Put, 2) => return Fault::DropReply,
             _ => {}
         }
         Fault::None
@@ -470,7 +472,7 @@ pub async fn a_give_back_spares_what_a_sibling_was_granted<S: Store>(t: Fixture<
     drop((leases, faulty));
     eventually(&t.env, "no give-back is under way", || async { (in_use.strong_count() == 1).then_some(()) }).await;
     let granted = granted.lock().take().expect("the sibling was granted");
-    assert_eq!(direct.renew(&granted).await.unwrap(), Renew::Extended);
+    assert_eq!(direct.renew(&granted).await.unwrap(), RenewAnswer::Extended);
 }
 
 /// The clock of a short seat's own stream decides its end. The leader of another stream may be an hour ahead.
@@ -479,7 +481,7 @@ pub async fn short_seat_is_judged_by_its_own_streams_clock<S: Store>(t: Fixture<
     let ask = |owner: &str| LeaseRequest::new(resource("seat:a"), owner, Duration::from_secs(20));
     let lease = held(&direct, &ask("n1:1")).await;
     faulty.choose(|call| match call.verb {
-        Verb::Index if call.bucket.ends_with("_epochs") => Fault::ClockAhead(Duration::from_secs(3600)),
+        BucketVerb::Index if call.bucket.ends_with("_epochs") => Fault::ClockAhead(Duration::from_secs(3600)),
         _ => Fault::None,
     });
     assert_eq!(refused(&leases, &ask("n2:1")).await, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.epoch()) });
@@ -492,13 +494,13 @@ pub async fn release_refused_after_a_peer_claimed_is_a_release<S: Store>(t: Fixt
     let (mut claims, granted) = (true, Arc::new(Mutex::new(None)));
     let grants = granted.clone();
     faulty.choose(move |call| match call.verb {
-        Verb::Put => Fault::Refused,
-        Verb::Read if std::mem::take(&mut claims) => {
+        BucketVerb::Put => Fault::Refused,
+        BucketVerb::Read if std::mem::take(&mut claims) => {
             *grants.lock() = Some(before_it_goes_on(held(&peer, &terms(&peer, "seat:a", "n2:1"))));
             Fault::None
         }
         _ => Fault::None,
     });
-    assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+    assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
     assert!(granted.lock().take().expect("the peer was granted").epoch() > lease.epoch());
 }

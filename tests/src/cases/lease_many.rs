@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Landing};
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Release};
-use engine::store::counting::Calls;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, Refusal, ReleaseAnswer, Tenure};
+use engine::store::counting::RequestCounts;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{ReadConsistency, Store};
 use futures_util::future::{join, join_all};
 
@@ -19,9 +19,9 @@ fn requests<S: Store>(leases: &Leases<S>, count: usize, owner: &str) -> Vec<Leas
     (0..count).map(|number| terms(leases, &format!("seat:s{number}"), owner)).collect()
 }
 
-fn granted(answer: Result<Claim, Error>) -> Lease {
+fn granted(answer: Result<LeaseClaim, Error>) -> Tenure {
     match answer {
-        Ok(Claim::Held(lease)) => lease,
+        Ok(LeaseClaim::Held(lease)) => lease,
         other => panic!("not held: {other:?}"),
     }
 }
@@ -30,9 +30,9 @@ fn granted(answer: Result<Claim, Error>) -> Lease {
 pub async fn each_of_many_claims_has_its_own_answer<S: Store>(t: Fixture<S>) {
     let peer = t.leases_of(TTL).await;
     held(&peer, &terms(&peer, "seat:held", "n2:1")).await;
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |call| match (call.verb, call.about) {
-        (Verb::Put, "seat.slow") => Fault::Delay(Duration::from_millis(100)),
-        (Verb::Put, "seat.lost") => Fault::DropRequest,
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |call| match (call.verb, call.about) {
+        (BucketVerb::Put, "seat.slow") => Fault::Delay(Duration::from_millis(100)),
+        (BucketVerb::Put, "seat.lost") => Fault::DropRequest,
         _ => Fault::None,
     });
     let leases = t.leases_on(&faulty, t.config()).await;
@@ -41,7 +41,7 @@ pub async fn each_of_many_claims_has_its_own_answer<S: Store>(t: Fixture<S>) {
     let all = [of("seat:slow"), of("seat:held"), endless, of("seat:lost"), of("worker:a")];
     let [slow, refused, bad, lost, duty] = leases.claim_all(&all).await.try_into().unwrap();
     assert_eq!(granted(slow).resource().name(), "seat:slow");
-    assert!(matches!(&refused, Ok(Claim::Refused(Refusal::Held { by, .. })) if by == "n2:1"), "{refused:?}");
+    assert!(matches!(&refused, Ok(LeaseClaim::Refused(Refusal::Held { by, .. })) if by == "n2:1"), "{refused:?}");
     assert!(matches!(bad, Err(Error::BadArgument(_))), "{bad:?}");
     assert!(matches!(lost, Err(Error::Unknown(_))), "{lost:?}");
     assert_eq!(granted(duty).resource().name(), "worker:a");
@@ -59,7 +59,8 @@ pub async fn rivals_for_many_seats_get_each_seat_once<S: Store>(t: Fixture<S>) {
     for answers in first.into_iter().zip(second.into_iter().rev()) {
         let has_one_holder = matches!(
             answers,
-            (Ok(Claim::Held(_)), Ok(Claim::Refused(_))) | (Ok(Claim::Refused(_)), Ok(Claim::Held(_)))
+            (Ok(LeaseClaim::Held(_)), Ok(LeaseClaim::Refused(_)))
+                | (Ok(LeaseClaim::Refused(_)), Ok(LeaseClaim::Held(_)))
         );
         assert!(has_one_holder, "{answers:?}");
     }
@@ -68,9 +69,9 @@ pub async fn rivals_for_many_seats_get_each_seat_once<S: Store>(t: Fixture<S>) {
 /// A burst reads nothing ahead after one that met no record. Once a claim meets one, the next burst is read in one batch.
 pub async fn many_released_seats_are_read_together<S: Store>(t: Fixture<S>) {
     let peer = t.leases_of(TTL).await;
-    let before: Vec<Lease> = peer.claim_all(&requests(&peer, 31, "n2:1")).await.into_iter().map(granted).collect();
+    let before: Vec<Tenure> = peer.claim_all(&requests(&peer, 31, "n2:1")).await.into_iter().map(granted).collect();
     for release in join_all(before.iter().map(|lease| peer.release(lease))).await {
-        assert_eq!(release, Ok(Release::Released));
+        assert_eq!(release, Ok(ReleaseAnswer::Released));
     }
     let (store, [calls]) = ClassCalls::count(&t, ["seat"]);
     let leases = t.leases_on(&store, t.config()).await;
@@ -80,7 +81,7 @@ pub async fn many_released_seats_are_read_together<S: Store>(t: Fixture<S>) {
         for answer in leases.claim_all(burst).await {
             granted(answer);
         }
-        t.costs(calls.take(), Calls { copy, put: 5, ..Calls::default() });
+        t.costs(calls.take(), RequestCounts { copy, put: 5, ..RequestCounts::default() });
     }
     held(&leases, &released[0]).await;
     calls.take();
@@ -90,14 +91,14 @@ pub async fn many_released_seats_are_read_together<S: Store>(t: Fixture<S>) {
     let made = calls.take();
     // A stale replica shows a seat as held, and its claim then reads it.
     let read = if t.lags() { made.read } else { 0 };
-    t.costs(made, Calls { copy: 1, put: 30, read, ..Calls::default() });
+    t.costs(made, RequestCounts { copy: 1, put: 30, read, ..RequestCounts::default() });
 }
 
 /// An outage costs a large call the time of one burst.
 pub async fn claims_after_a_burst_with_a_timeout_are_not_sent<S: Store>(t: Fixture<S>) {
     let reader = t.leases_of(TTL).await;
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |call| match (call.verb, call.about) {
-        (Verb::Put, "seat.s0") => Fault::DropRequest,
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |call| match (call.verb, call.about) {
+        (BucketVerb::Put, "seat.s0") => Fault::DropRequest,
         _ => Fault::None,
     });
     let leases = t.leases_on(&faulty, t.config()).await;

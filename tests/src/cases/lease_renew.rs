@@ -7,8 +7,8 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::record::hints::HintRecord;
 use coordproto::slot::{DUTIES, EPOCHS, LEASES};
 use engine::env::Env;
-use engine::lease::{Config, LeaseRequest, LeaseState, Leases, Refusal, Release, Renew};
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::lease::{LeaseConfig, LeaseRequest, LeaseState, Leases, Refusal, ReleaseAnswer, RenewAnswer};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 
 use crate::bench::{bucket, stored};
 use crate::{Fixture, class, eventually, held, refused, resource, terms};
@@ -23,7 +23,7 @@ pub async fn a_renewal_moves_the_deadline_and_nothing_else<S: Store>(t: Fixture<
         let bound = lease.good_until();
         // Ensures a later deadline.
         t.env.sleep(Duration::from_millis(2)).await;
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Extended);
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended);
         let after = leases.get(&resource(name)).await.unwrap().expect("held");
         assert!(after.deadline > before.deadline && after.revision > before.revision);
         assert!(lease.good_until() > bound);
@@ -42,7 +42,7 @@ pub async fn a_renewed_lease_outlives_its_ttl<S: Store>(t: Fixture<S>) {
             while t.env.now() < until {
                 t.env.sleep(ttl / 8).await;
                 let bound = lease.good_until();
-                let renewed = leases.renew(&lease).await.unwrap() == Renew::Extended;
+                let renewed = leases.renew(&lease).await.unwrap() == RenewAnswer::Extended;
                 let in_time = t.env.now() < bound;
                 assert!(renewed || !in_time, "{name} was lost before its time");
                 if !renewed {
@@ -63,13 +63,13 @@ pub async fn a_renewal_can_carry_a_new_status<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     let lease = held(&leases, &terms(&leases, "node:n1", "n1:1")).await;
     let status = serde_json::json!({"seats": 100});
-    assert_eq!(leases.renew_with(&lease, status.clone()).await.unwrap(), Renew::Extended);
-    assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Extended);
+    assert_eq!(leases.renew_with(&lease, status.clone()).await.unwrap(), RenewAnswer::Extended);
+    assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended);
     let view = leases.get(&resource("node:n1")).await.unwrap().expect("held");
     assert_eq!(view.meta, Some(status), "later renewals keep it");
     let huge = "x".repeat(1 << 20).into();
     assert!(matches!(leases.renew_with(&lease, huge).await, Err(Error::BadArgument(_))));
-    assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Extended, "a refused status costs no lease");
+    assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended, "a refused status costs no lease");
 }
 
 /// A lapsed lease cannot be renewed, only claimed again. A release reports it as not held.
@@ -82,8 +82,8 @@ pub async fn a_lapsed_lease_is_lost_to_its_holder<S: Store>(t: Fixture<S>) {
             leases.get(&resource(name)).await.unwrap().is_none().then_some(())
         })
         .await;
-        assert_eq!(leases.release(&lease).await.unwrap(), Release::NotHeld, "{name}");
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost, "{name}");
+        assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost, "{name}");
         assert_eq!(leases.get(&resource(name)).await.unwrap(), None, "{name}");
     }
 }
@@ -93,11 +93,11 @@ pub async fn a_former_holder_touches_nothing<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     for name in ["seat:a", "worker:a"] {
         let former = held(&leases, &terms(&leases, name, "n1:1")).await;
-        assert_eq!(leases.release(&former).await.unwrap(), Release::Released, "{name}");
+        assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::Released, "{name}");
         let next = held(&leases, &terms(&leases, name, "n2:1")).await;
         let before = leases.get(&resource(name)).await.unwrap();
-        assert_eq!(leases.renew(&former).await.unwrap(), Renew::Lost, "{name}");
-        assert_eq!(leases.release(&former).await.unwrap(), Release::NotHeld, "{name}");
+        assert_eq!(leases.renew(&former).await.unwrap(), RenewAnswer::Lost, "{name}");
+        assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
         assert_eq!(leases.get(&resource(name)).await.unwrap(), before, "{name}");
         let own = leases.get(&resource(name)).await.unwrap().expect("held");
         assert_eq!((own.owner.as_str(), own.epoch), ("n2:1", next.epoch()));
@@ -112,12 +112,12 @@ pub async fn a_burst_answers_for_every_lease<S: Store>(t: Fixture<S>) {
         own.push(held(&leases, &terms(&leases, &format!("seat:s{i}"), "n1:1")).await);
     }
     for gone in [7, 31] {
-        assert_eq!(leases.release(&own[gone]).await.unwrap(), Release::Released);
+        assert_eq!(leases.release(&own[gone]).await.unwrap(), ReleaseAnswer::Released);
     }
     held(&leases, &terms(&leases, "seat:s31", "n2:1")).await;
     let answers = leases.renew_all(&own).await;
     for (i, answer) in answers.into_iter().enumerate() {
-        let want = if i == 7 || i == 31 { Renew::Lost } else { Renew::Extended };
+        let want = if i == 7 || i == 31 { RenewAnswer::Lost } else { RenewAnswer::Extended };
         assert_eq!(answer.answer.unwrap(), want, "seat:s{i}");
     }
 }
@@ -125,12 +125,15 @@ pub async fn a_burst_answers_for_every_lease<S: Store>(t: Fixture<S>) {
 /// Records of a newer build are readable. An undecodable record is unknown, not free.
 pub async fn what_does_not_decode_is_unknown_and_never_free<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
-    let Config { prefix, lease_ttl, replicas, .. } = t.config();
+    let LeaseConfig { prefix, lease_ttl, replicas, .. } = t.config();
     let open = |slot| BucketSpec::of(slot, &prefix, lease_ttl, replicas);
     let write = async |slot, name: &str, value: &'static [u8]| {
         let bucket = t.store.open(&open(slot)).await.unwrap();
-        let put = bucket.put(resource(name).key(), Write::Value(Bytes::from_static(value)), Expect::Any).await.unwrap();
-        assert!(matches!(put, Put::Stored(_)));
+        let put = bucket
+            .put(resource(name).key(), WriteContent::Value(Bytes::from_static(value)), ExpectedRevision::Any)
+            .await
+            .unwrap();
+        assert!(matches!(put, PutAnswer::Stored(_)));
     };
     let newer = br#"{"resource":"seat:a","owner":"n9:1","epoch":4,"ttl_ms":45000,"protocol":9,"shard":{"of":2}}"#;
     write(&LEASES, "seat:a", newer).await;
@@ -156,17 +159,17 @@ pub async fn what_does_not_decode_is_unknown_and_never_free<S: Store>(t: Fixture
 /// A removal marker reads as absent, and a claim writes over it.
 pub async fn a_removed_lease_reads_as_free<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
-    let Config { prefix, lease_ttl, replicas, .. } = t.config();
+    let LeaseConfig { prefix, lease_ttl, replicas, .. } = t.config();
     for (slot, name) in [(&LEASES, "seat:a"), (&DUTIES, "worker:a")] {
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
         let bucket = t.store.open(&BucketSpec::of(slot, &prefix, lease_ttl, replicas)).await.unwrap();
-        let removed = bucket.put(resource(name).key(), Write::Removal, Expect::Any).await.unwrap();
-        assert!(matches!(removed, Put::Stored(_)));
+        let removed = bucket.put(resource(name).key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
+        assert!(matches!(removed, PutAnswer::Stored(_)));
         assert_eq!(leases.get(&resource(name)).await.unwrap(), None);
         let listed = || async { leases.list(&class(resource(name).class()), &ReadConsistency::Leader).await.unwrap() };
         t.lists(vec![], listed).await;
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost);
-        assert_eq!(leases.release(&lease).await.unwrap(), Release::NotHeld);
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost);
+        assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::NotHeld);
         assert!(held(&leases, &terms(&leases, name, "n2:1")).await.epoch() > lease.epoch());
     }
 }
@@ -177,7 +180,7 @@ pub async fn renewal_through_an_older_handle_keeps_the_newer_terms<S: Store>(t: 
     let ask = |ttl_s| LeaseRequest::new(resource("worker:a"), "n1:1", Duration::from_secs(ttl_s));
     let older = held(&leases, &ask(2)).await;
     let newer = held(&leases, &ask(600)).await;
-    assert_eq!(leases.renew(&older).await.unwrap(), Renew::Extended);
+    assert_eq!(leases.renew(&older).await.unwrap(), RenewAnswer::Extended);
     assert_eq!(older.good_until(), newer.good_until());
     t.env.sleep(Duration::from_millis(2_500)).await;
     let refusal = refused(&leases, &LeaseRequest { owner: "n2:1".into(), ..ask(600) }).await;
@@ -191,7 +194,7 @@ pub async fn lease_at_its_holders_bound_is_given_back<S: Store>(t: Fixture<S>) {
         let lease = held(&leases, &LeaseRequest::new(resource(name), "n1:1", Duration::from_secs(2))).await;
         t.env.sleep_until(lease.good_until()).await;
         assert_eq!(lease.state(&t.env), LeaseState::Expired);
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost);
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost);
         assert_eq!(leases.get(&resource(name)).await.unwrap(), None, "{name}");
     }
 }
@@ -204,15 +207,18 @@ pub async fn lease_after_a_leap_of_the_clock_is_doubtful_until_it_is_renewed<S: 
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
         env.set_forward(leases.lease_ttl());
         assert_eq!(lease.state(&env), LeaseState::Doubtful);
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Extended);
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended);
         assert!(matches!(lease.state(&env), LeaseState::Valid { .. }));
         env.set_forward(leases.lease_ttl());
         // During the suspend the lease ended, and a peer got it.
         let view = peer.get(&resource(name)).await.unwrap().expect("held");
         let of_the_sleeper = held(&peer, &terms(&peer, name, "n1:1")).await;
-        assert_eq!((view.epoch, peer.release(&of_the_sleeper).await.unwrap()), (lease.epoch(), Release::Released));
+        assert_eq!(
+            (view.epoch, peer.release(&of_the_sleeper).await.unwrap()),
+            (lease.epoch(), ReleaseAnswer::Released)
+        );
         held(&peer, &terms(&peer, name, "n2:1")).await;
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Lost);
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost);
     }
 }
 

@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error};
-use coordproto::key::{Filter, Key};
+use coordproto::key::{Key, KeyFilter};
 use coordproto::record::lease::{LeaseRecord, PROTOCOL};
 use coordproto::record::token_base::{self, BaseRecord, START_MAX, TOKEN_LIMIT};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES, Slot};
-use engine::lease::{CHECK_LIFETIME, Lease, Leases, Refusal, Release, Renew, raise_bases};
-use engine::store::faulty::{Fault, Faulty};
-use engine::store::{Bucket, Expect, OpenError, Put, ReadConsistency, Store, Write};
+use engine::lease::{CHECK_LIFETIME, Leases, Refusal, ReleaseAnswer, RenewAnswer, Tenure, raise_bases};
+use engine::store::faulty::{Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, OpenError, PutAnswer, ReadConsistency, Store, WriteContent};
 
 use super::lease_faults::at_first_write;
 use crate::bench::{bucket, stored, unknown};
@@ -35,7 +35,7 @@ async fn store_release<B: Bucket>(bucket: &B, name: &str, token: u64) -> u64 {
 }
 
 /// Expects that a read, a listing and a refusal show this tenure.
-async fn assert_shown<S: Store>(t: &Fixture<S>, reader: &Leases<S>, lease: &Lease) {
+async fn assert_shown<S: Store>(t: &Fixture<S>, reader: &Leases<S>, lease: &Tenure) {
     let view = reader.get(lease.resource()).await.unwrap().expect("held");
     assert_eq!((view.owner.as_str(), view.epoch), (lease.owner(), lease.epoch()));
     let class = class(lease.resource().class());
@@ -50,19 +50,19 @@ pub async fn claim_stores_its_base_and_every_later_write_its_token<S: Store>(t: 
     let reader = t.leases().await;
     for (slot, name) in KINDS {
         let bucket = bucket(&t, slot).await;
-        let assert_token_is_stored = async |lease: &Lease| {
+        let assert_token_is_stored = async |lease: &Tenure| {
             let (record, _) = raw_record(&bucket, name).await.unwrap();
             assert_eq!((record.epoch, record.base), (Some(lease.epoch()), None), "{name}");
         };
         let released = held(&leases, &terms(&leases, name, "n1:1")).await;
-        assert_eq!(leases.release(&released).await.unwrap(), Release::Released);
+        assert_eq!(leases.release(&released).await.unwrap(), ReleaseAnswer::Released);
         assert_token_is_stored(&released).await;
 
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
         let (record, revision) = raw_record(&bucket, name).await.unwrap();
         assert_eq!((record.epoch, record.base), (None, Some(lease.epoch() - revision)), "{name}");
         assert_shown(&t, &reader, &lease).await;
-        assert_eq!(leases.renew(&lease).await.unwrap(), Renew::Extended);
+        assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended);
         assert_token_is_stored(&lease).await;
         assert_shown(&t, &reader, &lease).await;
     }
@@ -73,10 +73,10 @@ pub async fn name_of_a_lease_leaves_no_key_in_epochs<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
     for name in ["seat:a", "node:n1", "worker:a", "lock:a"] {
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
-        assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+        assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
     }
     let epochs = bucket(&t, &EPOCHS).await;
-    let index = epochs.index(&Filter::every(), epochs.deadline()).await.unwrap();
+    let index = epochs.index(&KeyFilter::every(), epochs.deadline()).await.unwrap();
     let mut keys = Vec::from_iter(index.keys().filter(|key| *key != Key::barrier()));
     keys.sort_unstable();
     assert_eq!(keys, [&DUTIES, &LEASES].map(token_base::key));
@@ -91,8 +91,8 @@ pub async fn former_tenure_does_not_renew_the_next_claim_of_its_owner<S: Store>(
         assert_eq!(bucket(&t, slot).await.purge(former.resource().key(), u64::MAX - 1).await.unwrap(), 1);
         let lease = held(&again, &terms(&again, name, "n1:1")).await;
         assert!(lease.epoch() > former.epoch(), "{name}");
-        assert_eq!(leases.renew(&former).await.unwrap(), Renew::Lost);
-        assert_eq!(again.renew(&lease).await.unwrap(), Renew::Extended);
+        assert_eq!(leases.renew(&former).await.unwrap(), RenewAnswer::Lost);
+        assert_eq!(again.renew(&lease).await.unwrap(), RenewAnswer::Extended);
     }
 }
 
@@ -105,8 +105,9 @@ pub async fn claim_over_a_removal_marker_opens_the_base_again<S: Store>(t: Fixtu
     for (slot, name) in KINDS {
         let removed = held(&late, &terms(&late, name, "n2:1")).await;
         assert!(removed.epoch() > first.epoch() + FAR, "{name} is above the floor");
-        let put = bucket(&t, slot).await.put(removed.resource().key(), Write::Removal, Expect::Any).await;
-        assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+        let put =
+            bucket(&t, slot).await.put(removed.resource().key(), WriteContent::Removal, ExpectedRevision::Any).await;
+        assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
         assert!(held(&early, &terms(&early, name, "n1:1")).await.epoch() > removed.epoch(), "{name}");
     }
 }
@@ -148,12 +149,12 @@ pub async fn no_token_reaches_two_to_the_53<S: Store>(t: Fixture<S>) {
 
 /// A process with an old base relies on the released record to show it the last token.
 pub async fn rollback_stores_at_least_the_token_that_it_replaces<S: Store>(t: Fixture<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let leases = t.leases_on(&faulty, t.config()).await;
     let duties = bucket(&t, &DUTIES).await;
     for (name, fault) in [("lock:unsent", Fault::DropRequest), ("lock:stored", Fault::DropReply)] {
         let former = held(&leases, &terms(&leases, name, "n1:1")).await;
-        assert_eq!(leases.release(&former).await.unwrap(), Release::Released);
+        assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::Released);
         let (_, released_at) = raw_record(&duties, name).await.unwrap();
         faulty.choose(at_first_write(fault));
         unknown(leases.claim(&terms(&leases, name, "n2:1")).await);
@@ -196,8 +197,8 @@ pub async fn missing_base_is_a_final_error_until_a_new_handle_creates_it<S: Stor
     }
     let epochs = bucket(&t, &EPOCHS).await;
     assert_eq!(epochs.purge(&token_base::key(&LEASES), u64::MAX - 1).await.unwrap(), 1);
-    let put = epochs.put(&token_base::key(&DUTIES), Write::Removal, Expect::Any).await;
-    assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+    let put = epochs.put(&token_base::key(&DUTIES), WriteContent::Removal, ExpectedRevision::Any).await;
+    assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
     t.env.sleep(CHECK_LIFETIME).await;
     for name in ["seat:b", "lock:b"] {
         let error = unknown(leases.claim(&terms(&leases, name, "n1:1")).await);

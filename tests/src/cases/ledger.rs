@@ -6,10 +6,10 @@ use coordproto::answer::Landing;
 use coordproto::record::ledger::{self, LedgerRecord};
 use coordproto::slot::LEDGER;
 use engine::safe_default::OrSafeDefault;
-use engine::slots::ledger::{Ledger, Worked};
-use engine::store::counting::{Calls, Counting};
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::{Bucket, Expect, Put, Store, VALUE_BYTES_MAX, Write};
+use engine::slots::ledger::{Ledger, WorkedTriggers};
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, Store, VALUE_BYTES_MAX, WriteContent};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 
@@ -34,7 +34,7 @@ async fn recorded<S: Store>(ledger: &Ledger<S>, scope: &str, key: &str, detail: 
     ledger.record(scope, key, detail, now()).await.expect("a definite answer")
 }
 
-fn told(worked: &Worked) -> Vec<(&str, &str)> {
+fn told(worked: &WorkedTriggers) -> Vec<(&str, &str)> {
     worked.records().iter().map(|(key, record)| (&**key, &*record.detail)).collect()
 }
 
@@ -49,7 +49,7 @@ pub async fn a_trigger_is_recorded_once<S: Store>(t: Fixture<S>) {
     assert_eq!(worked.records()["e1"], LedgerRecord { detail: "replied".into(), at: now() });
     // A removed trigger counts as not worked, and can be recorded again.
     let (b, key) = (bucket(&t, &LEDGER).await, ledger::key("alpha", "e1").unwrap());
-    assert!(matches!(b.put(&key, Write::Removal, Expect::Any).await.unwrap(), Put::Stored(_)));
+    assert!(matches!(b.put(&key, WriteContent::Removal, ExpectedRevision::Any).await.unwrap(), PutAnswer::Stored(_)));
     assert_eq!(told(&l.worked("alpha", &["e1"]).await.unwrap()), []);
     assert!(recorded(&l, "alpha", "e1", "again").await);
 }
@@ -70,7 +70,7 @@ pub async fn a_trigger_is_its_scopes_own<S: Store>(t: Fixture<S>) {
 
 /// Many keys are read concurrently, with one request each.
 pub async fn many_keys_are_one_answer<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let l = ledger_on(&t, &store).await;
     let keys: Vec<String> = (0..200).map(|nth| format!("e{nth:03}")).collect();
     let done: Vec<&str> = keys.iter().step_by(3).map(String::as_str).collect();
@@ -79,7 +79,7 @@ pub async fn many_keys_are_one_answer<S: Store>(t: Fixture<S>) {
     store.take();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
     let worked = l.worked("alpha", &keys).await.unwrap();
-    assert_eq!(store.take(), Calls { read: 200, ..Calls::default() });
+    assert_eq!(store.take(), RequestCounts { read: 200, ..RequestCounts::default() });
     assert_eq!(worked.records().keys().collect::<Vec<_>>(), done);
     assert_eq!(
         told(&l.worked("alpha", &["e000", "e000"]).await.unwrap()),
@@ -87,8 +87,8 @@ pub async fn many_keys_are_one_answer<S: Store>(t: Fixture<S>) {
         "asked twice, told once"
     );
     store.take();
-    assert_eq!(l.worked("alpha", &[]).await.unwrap(), Worked::default());
-    assert_eq!(store.take(), Calls::default());
+    assert_eq!(l.worked("alpha", &[]).await.unwrap(), WorkedTriggers::default());
+    assert_eq!(store.take(), RequestCounts::default());
 }
 
 /// Of many concurrent records of one trigger the first stays.
@@ -130,14 +130,9 @@ pub async fn one_failed_read_fails_the_whole_answer<S: Store>(t: Fixture<S>) {
     }
     for fault in [Fault::DropRequest, Fault::DropReply] {
         let lost = ledger::key("alpha", "e2").unwrap();
-        let store =
-            Faulty::new(
-                t.store.clone(),
-                t.env.clone(),
-                move |call| {
-                    if call.about == lost.as_str() { fault } else { Fault::None }
-                },
-            );
+        let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
+            if call.about == lost.as_str() { fault } else { Fault::None }
+        });
         let f = ledger_on(&t, &store).await;
         let unread = unknown(f.worked("alpha", &keys).await);
         assert_eq!((unread.op, &*unread.resource, unread.landing), ("worked", "alpha e2", Landing::Settled));
@@ -174,7 +169,7 @@ pub async fn a_record_without_an_answer_may_stand<S: Store>(t: Fixture<S>) {
         assert_eq!(l.worked("alpha", &[&key]).await.unwrap().contains(&key), landed, "{fault:?}");
         let want = !landed;
         assert_eq!(recorded(&l, "alpha", &key, "again").await, want, "{fault:?}");
-        let unread = ledger_on(&t, &failing_at(&t, Verb::Read, fault)).await;
+        let unread = ledger_on(&t, &failing_at(&t, BucketVerb::Read, fault)).await;
         assert_unknown(unread.record("alpha", &key, "more", now()).await, "record", Landing::InFlight);
     }
 }

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::listing::Version;
-use engine::lease::Config;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
+use coordproto::listing::KeyVersion;
+use engine::lease::LeaseConfig;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
 use engine::store::listing::LIST_WITHIN;
-use engine::store::{Bucket, BucketSpec, Copy, Expect, ReadConsistency, Store, Write};
+use engine::store::{BatchRead, Bucket, BucketSpec, ExpectedRevision, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join, join_all};
 use tokio::sync::watch as signal;
 
@@ -31,24 +31,24 @@ async fn bucket_through<S: Store, T: Store>(t: &Fixture<S>, store: &T, age: Opti
 }
 
 /// The case's bucket twice: through a store with chosen faults, and directly.
-async fn pair<S: Store>(t: &Fixture<S>, age: Option<Duration>) -> (Faulty<S>, Faulty<S::Bucket>, S::Bucket) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+async fn pair<S: Store>(t: &Fixture<S>, age: Option<Duration>) -> (FaultyStore<S>, FaultyStore<S::Bucket>, S::Bucket) {
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let through = bucket_through(t, &faulty, age).await;
     (faulty, through, bucket(t, age).await)
 }
 
 /// The default for other calls: only full scans and mirrors fail, because they would bypass what these cases test.
-fn otherwise(call: &Call<'_>) -> Fault {
-    if call.verb == Verb::Drain { Fault::DropRequest } else { Fault::None }
+fn otherwise(call: &BucketCall<'_>) -> Fault {
+    if call.verb == BucketVerb::Drain { Fault::DropRequest } else { Fault::None }
 }
 
 /// Injects a fault into every call of one verb.
-fn every(verb: Verb, fault: Fault) -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
+fn every(verb: BucketVerb, fault: Fault) -> impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static {
     move |call| if call.verb == verb { fault } else { otherwise(call) }
 }
 
 /// Injects a fault into the first `times` calls of one verb.
-fn first(times: usize, verb: Verb, fault: Fault) -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
+fn first(times: usize, verb: BucketVerb, fault: Fault) -> impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static {
     let mut met = 0;
     move |call| {
         met += usize::from(call.verb == verb);
@@ -68,7 +68,7 @@ pub async fn a_pass_that_goes_wrong_costs_no_key<S: Store>(t: Fixture<S>) {
     let all = seat_names(6);
     let mut want = fill(&b, &all).await;
     // The scan also delivers a removal marker, which is no live key.
-    stored(&b, &all[5], Write::Removal, Expect::Any).await;
+    stored(&b, &all[5], WriteContent::Removal, ExpectedRevision::Any).await;
     want.pop();
     let moment = Duration::from_millis(3);
     for fault in [
@@ -86,7 +86,7 @@ pub async fn a_pass_that_goes_wrong_costs_no_key<S: Store>(t: Fixture<S>) {
         Fault::DropReply,
     ] {
         for certified in strategies(&b).await {
-            faulty.choose(every(Verb::KeyScan, fault));
+            faulty.choose(every(BucketVerb::KeyScan, fault));
             let revisions = || async {
                 let listing = seats(&b, &certified).await.unwrap();
                 (fault, listing.entries.iter().map(|(_, version)| version.revision).collect::<Vec<u64>>())
@@ -106,13 +106,13 @@ pub async fn what_a_copy_lacks_is_nobodys_word<S: Store>(t: Fixture<S>) {
         revisions.extend(fill(&direct, &all[revisions.len()..n]).await);
         for (times, held) in [(1, 0), (2, 0), (2, 5), (4, 5)] {
             let quorum = ReadConsistency::Quorum(barrier(&direct).await);
-            faulty.choose(first(times, Verb::Copy, Fault::Split(held)));
+            faulty.choose(first(times, BucketVerb::Copy, Fault::Split(held)));
             let listing = seats(&b, &quorum).await.unwrap();
             let listed: Vec<u64> = listing.entries.iter().map(|(_, version)| version.revision).collect();
             assert_eq!(listed, revisions, "{n} keys, {times} copies with {held}");
         }
         let quorum = ReadConsistency::Quorum(barrier(&direct).await);
-        faulty.choose(every(Verb::Copy, Fault::Split(0)));
+        faulty.choose(every(BucketVerb::Copy, Fault::Split(0)));
         let short = seats(&b, &quorum).await.unwrap_err();
         assert!(
             matches!(&short.cause, Cause::Garbage(what) if what.ends_with("that an index names and no copy holds"))
@@ -123,12 +123,12 @@ pub async fn what_a_copy_lacks_is_nobodys_word<S: Store>(t: Fixture<S>) {
     let keys: Vec<_> = all[..12].iter().map(|name| key(name)).collect();
     assert_eq!(direct.purge(&keys[3], revisions[3]).await.unwrap(), 1);
     let (seats, seq) = (class("seat").filter(), revisions[1_099]);
-    faulty.choose(first(2, Verb::Copy, Fault::Split(0)));
+    faulty.choose(first(2, BucketVerb::Copy, Fault::Split(0)));
     let mut found = b.since(&seats, &keys, seq, b.deadline()).await.unwrap();
     found.sort_unstable_by_key(|(_, version)| version.revision);
     let found: Vec<u64> = found.into_iter().map(|(_, version)| version.revision).collect();
     assert_eq!(found, [&revisions[..3], &revisions[4..12]].concat());
-    faulty.choose(every(Verb::Copy, Fault::Split(0)));
+    faulty.choose(every(BucketVerb::Copy, Fault::Split(0)));
     let short = b.since(&seats, &keys, seq, b.deadline()).await.unwrap_err();
     assert!(matches!(short.cause, Cause::Garbage(_)), "{short}");
 }
@@ -137,22 +137,22 @@ pub async fn what_a_copy_lacks_is_nobodys_word<S: Store>(t: Fixture<S>) {
 pub async fn what_comes_back_while_another_is_looked_for_is_told<S: Store>(t: Fixture<S>) {
     let (faulty, b, direct) = pair(&t, None).await;
     let names = ["seat:a", "seat:b", "seat:c"];
-    for write in [value("v"), Write::Removal] {
+    for write in [value("v"), WriteContent::Removal] {
         for name in names {
-            stored(&direct, name, write.clone(), Expect::Any).await;
+            stored(&direct, name, write.clone(), ExpectedRevision::Any).await;
         }
     }
     let (below, mut indexes, mut copies) = (direct, 0, 0);
     faulty.choose(move |call| {
-        indexes += usize::from(call.verb == Verb::Index);
-        copies += usize::from(call.verb == Verb::Copy);
+        indexes += usize::from(call.verb == BucketVerb::Index);
+        copies += usize::from(call.verb == BucketVerb::Copy);
         match call.verb {
             // Only the newest key is proved gone. Another is erased before the index is read.
-            Verb::Copy if copies == 1 => return Fault::Split(0),
-            Verb::Index if indexes == 2 => drop(before_it_goes_on(below.purge(&key(names[0]), u64::MAX - 1))),
+            BucketVerb::Copy if copies == 1 => return Fault::Split(0),
+            BucketVerb::Index if indexes == 2 => drop(before_it_goes_on(below.purge(&key(names[0]), u64::MAX - 1))),
             // The last one is erased after the first reappeared.
-            Verb::Copy if copies == 2 => before_it_goes_on(async {
-                stored(&below, names[0], value("again"), Expect::Any).await;
+            BucketVerb::Copy if copies == 2 => before_it_goes_on(async {
+                stored(&below, names[0], value("again"), ExpectedRevision::Any).await;
                 drop(below.purge(&key(names[1]), u64::MAX - 1).await);
             }),
             _ => {}
@@ -189,15 +189,16 @@ pub async fn a_silent_pass_is_ended_and_the_rest_is_read<S: Store>(t: Fixture<S>
         (Fault::None, Fault::Slow(s * 2), 2, s * 4),
     ];
     let listed = passes.map(async |(index, each, delivered, last)| {
-        let silent = Faulty::new(t.store.clone(), t.env.clone(), every(Verb::KeyScan, Fault::Silent(delivered)));
-        let misled = move |call: &Call<'_>| match call.verb {
-            Verb::Index => index,
-            Verb::KeyScan => each,
+        let silent =
+            FaultyStore::new(t.store.clone(), t.env.clone(), every(BucketVerb::KeyScan, Fault::Silent(delivered)));
+        let misled = move |call: &BucketCall<'_>| match call.verb {
+            BucketVerb::Index => index,
+            BucketVerb::KeyScan => each,
             // No batch get may replace the consumer, even if it is slow.
-            Verb::Copy => Fault::DropRequest,
+            BucketVerb::Copy => Fault::DropRequest,
             _ => Fault::None,
         };
-        let b = bucket_through(&t, &Faulty::new(silent, t.env.clone(), misled), None).await;
+        let b = bucket_through(&t, &FaultyStore::new(silent, t.env.clone(), misled), None).await;
         let began = t.env.now();
         let listing = b.list(&class("seat").filter(), &ReadConsistency::Leader, began + s * 60).await.unwrap();
         let took = t.env.now().since(began);
@@ -220,11 +221,11 @@ pub async fn a_pass_whose_records_age_out_is_ended<S: Store>(t: Fixture<S>) {
     // Allows a batch get only after a read, to prove that a key is gone. It may not replace a slow consumer.
     let by_its_pass = |fault: Fault| {
         let mut read = false;
-        move |call: &Call<'_>| {
-            read |= call.verb == Verb::Read;
+        move |call: &BucketCall<'_>| {
+            read |= call.verb == BucketVerb::Read;
             match call.verb {
-                Verb::KeyScan => fault,
-                Verb::Copy if !read => Fault::DropRequest,
+                BucketVerb::KeyScan => fault,
+                BucketVerb::Copy if !read => Fault::DropRequest,
                 _ => Fault::None,
             }
         }
@@ -245,29 +246,29 @@ pub async fn a_pass_whose_records_age_out_is_ended<S: Store>(t: Fixture<S>) {
 /// A stale replica says that a re-created key was removed. The listing still has the key.
 pub async fn a_marker_from_the_past_hides_no_key<S: Store>(t: Fixture<S>) {
     let (faulty, b, direct) = pair(&t, None).await;
-    stored(&direct, "seat:kept", value("1"), Expect::At(0)).await;
-    stored(&direct, "seat:a", value("1"), Expect::At(0)).await;
-    stored(&direct, "seat:a", Write::Removal, Expect::Any).await;
+    stored(&direct, "seat:kept", value("1"), ExpectedRevision::At(0)).await;
+    stored(&direct, "seat:a", value("1"), ExpectedRevision::At(0)).await;
+    stored(&direct, "seat:a", WriteContent::Removal, ExpectedRevision::Any).await;
     // The faulty store has now seen these values, by key and by batch get, and can return them later.
-    faulty.choose(every(Verb::KeyScan, Fault::DropRequest));
+    faulty.choose(every(BucketVerb::KeyScan, Fault::DropRequest));
     assert_eq!(names(&seats(&b, &ReadConsistency::Leader).await.unwrap()), ["seat.kept"]);
     for name in ["seat:a", "seat:kept"] {
         b.get(&key(name)).await.unwrap();
     }
-    let again = stored(&direct, "seat:a", value("2"), Expect::Any).await;
-    let later = stored(&direct, "seat:kept", value("2"), Expect::Any).await;
+    let again = stored(&direct, "seat:a", value("2"), ExpectedRevision::Any).await;
+    let later = stored(&direct, "seat:kept", value("2"), ExpectedRevision::Any).await;
     for name in ["seat:a", "seat:kept"] {
         b.get(&key(name)).await.unwrap();
     }
     let known = strategies(&b).await;
     seats(&b, &known[1]).await.unwrap();
-    let stale_pass = |call: &Call<'_>| if call.verb == Verb::KeyScan { Fault::Stale } else { Fault::None };
-    let stale_copies = |call: &Call<'_>| match call.verb {
-        Verb::KeyScan => Fault::DropRequest,
-        Verb::Copy => Fault::Stale,
+    let stale_pass = |call: &BucketCall<'_>| if call.verb == BucketVerb::KeyScan { Fault::Stale } else { Fault::None };
+    let stale_copies = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::KeyScan => Fault::DropRequest,
+        BucketVerb::Copy => Fault::Stale,
         _ => Fault::None,
     };
-    for (copies, behind) in [(false, stale_pass as fn(&Call<'_>) -> Fault), (true, stale_copies)] {
+    for (copies, behind) in [(false, stale_pass as fn(&BucketCall<'_>) -> Fault), (true, stale_copies)] {
         faulty.choose(behind);
         match seats(&b, &ReadConsistency::Leader).await {
             // Batch gets that replace a scan are as recent as the index, or the listing is unknown.
@@ -300,9 +301,9 @@ pub async fn without_a_consumer_a_listing_is_made_of_copies<S: Store>(t: Fixture
     let written = fill(&direct, &all).await;
     for fault in [Fault::DropRequest, Fault::Delay(Duration::from_secs(60)), Fault::Broken(0)] {
         let (asked, copies) = signal::channel(0);
-        let mut chosen = every(Verb::KeyScan, fault);
+        let mut chosen = every(BucketVerb::KeyScan, fault);
         faulty.choose(move |call| {
-            asked.send_modify(|copies| *copies += usize::from(call.verb == Verb::Copy));
+            asked.send_modify(|copies| *copies += usize::from(call.verb == BucketVerb::Copy));
             chosen(call)
         });
         let listing = seats(&b, &ReadConsistency::Leader).await.unwrap();
@@ -313,8 +314,8 @@ pub async fn without_a_consumer_a_listing_is_made_of_copies<S: Store>(t: Fixture
         assert!(if t.leaps { asked == 1 } else { asked >= 1 }, "{fault:?}: {asked}");
         // Without batch gets the listing is unknown.
         faulty.choose(move |call| match call.verb {
-            Verb::KeyScan if fault != Fault::Delay(Duration::from_secs(60)) => fault,
-            Verb::KeyScan | Verb::Copy => Fault::DropRequest,
+            BucketVerb::KeyScan if fault != Fault::Delay(Duration::from_secs(60)) => fault,
+            BucketVerb::KeyScan | BucketVerb::Copy => Fault::DropRequest,
             _ => Fault::None,
         });
         told(&seats(&b, &ReadConsistency::Leader).await.unwrap_err(), &b);
@@ -329,7 +330,7 @@ pub async fn without_an_index_there_is_no_listing<S: Store>(t: Fixture<S>) {
         fill(&direct, &all[..n]).await;
         for fault in [Fault::DropRequest, Fault::DropReply] {
             for certified in strategies(&direct).await {
-                faulty.choose(every(Verb::Index, fault));
+                faulty.choose(every(BucketVerb::Index, fault));
                 let refused = seats(&b, &certified).await.unwrap_err();
                 assert_eq!(refused.cause, Cause::Timeout, "{n} {certified:?}");
                 told(&refused, &b);
@@ -348,9 +349,9 @@ pub async fn an_index_from_before_the_barrier_is_refused<S: Store>(t: Fixture<S>
     fill(&direct, &all[1_100..]).await;
     let barrier = barrier(&direct).await;
     let quorum = ReadConsistency::Quorum(barrier.clone());
-    faulty.choose(first(1, Verb::Index, Fault::Stale));
+    faulty.choose(first(1, BucketVerb::Index, Fault::Stale));
     assert_eq!(seats(&b, &quorum).await.unwrap().entries.len(), 1_200);
-    faulty.choose(every(Verb::Index, Fault::Stale));
+    faulty.choose(every(BucketVerb::Index, Fault::Stale));
     let refused = seats(&b, &quorum).await.unwrap_err();
     assert_eq!(refused.cause, Cause::Stale { answered: past.last_seq, known: barrier.revision });
     told(&refused, &b);
@@ -370,12 +371,12 @@ pub async fn a_member_behind_is_asked_again_and_never_believed<S: Store>(t: Fixt
         let barrier = barrier(&direct).await;
         let quorum = ReadConsistency::Quorum(barrier.clone());
         for times in [1, 4] {
-            faulty.choose(first(times, Verb::Copy, Fault::Stale));
+            faulty.choose(first(times, BucketVerb::Copy, Fault::Stale));
             let listing = seats(&b, &quorum).await.unwrap();
             let listed: Vec<u64> = listing.entries.iter().map(|(_, version)| version.revision).collect();
             assert_eq!(listed, rewritten, "behind {times} times");
         }
-        faulty.choose(every(Verb::Copy, Fault::Stale));
+        faulty.choose(every(BucketVerb::Copy, Fault::Stale));
         let refused = seats(&b, &quorum).await.unwrap_err();
         assert_eq!(refused.cause, Cause::Stale { answered: past.revision, known: barrier.revision });
         told(&refused, &b);
@@ -383,7 +384,7 @@ pub async fn a_member_behind_is_asked_again_and_never_believed<S: Store>(t: Fixt
         let listing = seats(&b, &ReadConsistency::Quorum(past)).await.unwrap();
         assert!(listing.entries.iter().all(|(_, version)| version.revision < barrier.revision));
         assert_eq!(listing.entries.len(), n);
-        faulty.choose(every(Verb::Copy, Fault::DropRequest));
+        faulty.choose(every(BucketVerb::Copy, Fault::DropRequest));
         let refused = seats(&b, &quorum).await.unwrap_err();
         assert_eq!(refused.cause, Cause::Timeout);
         told(&refused, &b);
@@ -397,9 +398,9 @@ pub async fn what_is_named_and_not_found_is_asked_again<S: Store>(t: Fixture<S>)
     fill(&direct, &seat_names(3)).await;
     let lost = |then: Fault, times: usize| {
         let mut reads = 0;
-        move |call: &Call<'_>| match call.verb {
-            Verb::KeyScan => Fault::Split(1),
-            Verb::Read => {
+        move |call: &BucketCall<'_>| match call.verb {
+            BucketVerb::KeyScan => Fault::Split(1),
+            BucketVerb::Read => {
                 reads += 1;
                 if reads > times { Fault::None } else { then }
             }
@@ -425,23 +426,23 @@ pub async fn a_key_purged_meanwhile_is_asked_about_once_more<S: Store>(t: Fixtur
     for comes_back in [false, true] {
         eventually(&t.env, "a round in which no copy is from before the purge", || async {
             for name in ["seat:a", "seat:b"] {
-                stored(&direct, name, value("v"), Expect::Any).await;
+                stored(&direct, name, value("v"), ExpectedRevision::Any).await;
             }
             let asked = Arc::new(AtomicUsize::new(0));
             let (below, steps) = (direct.clone(), asked.clone());
             // The scan delivers nothing. The key is purged before its read, and reappears before the second index request.
             faulty.choose(move |call| {
                 let is_step = match call.verb {
-                    Verb::KeyScan => return Fault::Split(0),
-                    Verb::Read => call.about == "seat.a",
-                    Verb::Index => steps.load(Ordering::Relaxed) > 0,
+                    BucketVerb::KeyScan => return Fault::Split(0),
+                    BucketVerb::Read => call.about == "seat.a",
+                    BucketVerb::Index => steps.load(Ordering::Relaxed) > 0,
                     _ => false,
                 };
                 if is_step {
                     match steps.fetch_add(1, Ordering::Relaxed) {
                         0 => assert_eq!(before_it_goes_on(below.purge(&key("seat:a"), u64::MAX - 1)).unwrap(), 1),
                         1 if comes_back => {
-                            before_it_goes_on(stored(&below, "seat:a", value("again"), Expect::At(0)));
+                            before_it_goes_on(stored(&below, "seat:a", value("again"), ExpectedRevision::At(0)));
                         }
                         _ => {}
                     }
@@ -465,15 +466,15 @@ pub async fn a_key_purged_meanwhile_is_asked_about_once_more<S: Store>(t: Fixtur
 /// A former leader may report an old removal of a key that was written again. The listing still has the key.
 pub async fn a_removal_from_the_past_hides_no_key<S: Store>(t: Fixture<S>) {
     let (faulty, b, direct) = pair(&t, None).await;
-    stored(&direct, "seat:a", value("1"), Expect::At(0)).await;
-    stored(&direct, "seat:a", Write::Removal, Expect::Any).await;
+    stored(&direct, "seat:a", value("1"), ExpectedRevision::At(0)).await;
+    stored(&direct, "seat:a", WriteContent::Removal, ExpectedRevision::Any).await;
     b.get(&key("seat:a")).await.unwrap();
-    let again = stored(&direct, "seat:a", value("2"), Expect::Any).await;
+    let again = stored(&direct, "seat:a", value("2"), ExpectedRevision::Any).await;
     b.get(&key("seat:a")).await.unwrap();
     for pass in [Fault::Split(0), Fault::Stale] {
         faulty.choose(move |call| match call.verb {
-            Verb::KeyScan => pass,
-            Verb::Read => Fault::Stale,
+            BucketVerb::KeyScan => pass,
+            BucketVerb::Read => Fault::Stale,
             _ => Fault::None,
         });
         let listing = seats(&b, &ReadConsistency::Leader).await.unwrap();
@@ -484,11 +485,11 @@ pub async fn a_removal_from_the_past_hides_no_key<S: Store>(t: Fixture<S>) {
 /// A reply older than what was seen of a key is not the leader's. It cannot bring a removed key back.
 pub async fn a_read_behind_the_pass_is_not_believed<S: Store>(t: Fixture<S>) {
     let (faulty, b, direct) = pair(&t, None).await;
-    stored(&direct, "seat:a", value("v"), Expect::At(0)).await;
+    stored(&direct, "seat:a", value("v"), ExpectedRevision::At(0)).await;
     b.get(&key("seat:a")).await.unwrap();
-    stored(&direct, "seat:a", Write::Removal, Expect::Any).await;
+    stored(&direct, "seat:a", WriteContent::Removal, ExpectedRevision::Any).await;
     b.get(&key("seat:a")).await.unwrap();
-    faulty.choose(every(Verb::Read, Fault::Stale));
+    faulty.choose(every(BucketVerb::Read, Fault::Stale));
     assert_eq!(seats(&b, &ReadConsistency::Leader).await.unwrap().entries, []);
 }
 
@@ -499,24 +500,27 @@ pub async fn a_listing_ends_at_its_deadline<S: Store>(t: Fixture<S>) {
     fill(&direct, &all[..3]).await;
     let within = Duration::from_secs(1);
     let long = Fault::Delay(LIST_WITHIN * 2);
-    let large = [Verb::Index, Verb::Copy].map(|verb| (verb, 1_100));
-    for (verb, n) in [Verb::KeyScan, Verb::Index, Verb::Read, Verb::Copy].map(|verb| (verb, 3)).into_iter().chain(large)
+    let large = [BucketVerb::Index, BucketVerb::Copy].map(|verb| (verb, 1_100));
+    for (verb, n) in [BucketVerb::KeyScan, BucketVerb::Index, BucketVerb::Read, BucketVerb::Copy]
+        .map(|verb| (verb, 3))
+        .into_iter()
+        .chain(large)
     {
         fill(&direct, &all[..n]).await;
         for certified in strategies(&direct).await {
             let leader = certified == ReadConsistency::Leader;
             // Which requests each strategy depends on.
             let asks = match verb {
-                Verb::KeyScan | Verb::Read => leader,
-                Verb::Index => true,
+                BucketVerb::KeyScan | BucketVerb::Read => leader,
+                BucketVerb::Index => true,
                 _ => !leader,
             };
             faulty.choose(move |call| match call.verb {
-                asked if asked == verb && verb != Verb::KeyScan => long,
-                Verb::KeyScan if verb == Verb::KeyScan => Fault::Silent(1),
+                asked if asked == verb && verb != BucketVerb::KeyScan => long,
+                BucketVerb::KeyScan if verb == BucketVerb::KeyScan => Fault::Silent(1),
                 // Forces single reads, or delays the batch gets that would replace a silent scan.
-                Verb::KeyScan if verb == Verb::Read => Fault::Split(0),
-                Verb::Copy if verb == Verb::KeyScan && leader => long,
+                BucketVerb::KeyScan if verb == BucketVerb::Read => Fault::Split(0),
+                BucketVerb::Copy if verb == BucketVerb::KeyScan && leader => long,
                 _ => otherwise(call),
             });
             let began = t.env.now();
@@ -542,7 +546,7 @@ pub async fn a_listing_ends_at_its_deadline<S: Store>(t: Fixture<S>) {
 pub async fn an_unanswered_barrier_is_unknown<S: Store>(t: Fixture<S>) {
     let (faulty, b, _) = pair(&t, None).await;
     for fault in [Fault::DropRequest, Fault::DropReply, Fault::Delay(LIST_WITHIN)] {
-        faulty.choose(every(Verb::Put, fault));
+        faulty.choose(every(BucketVerb::Put, fault));
         let unknown = b.barrier(t.env.now() + Duration::from_millis(200)).await.unwrap_err();
         assert_eq!((unknown.op, &*unknown.resource, unknown.cause), ("barrier", b.name(), Cause::Timeout), "{fault:?}");
     }
@@ -550,7 +554,7 @@ pub async fn an_unanswered_barrier_is_unknown<S: Store>(t: Fixture<S>) {
     for fault in [Fault::DropRequest, Fault::DropReply, Fault::Delay(LIST_WITHIN)] {
         let lost = AtomicBool::new(false);
         faulty.choose(move |call| match call.verb {
-            Verb::Put if !lost.swap(true, Ordering::Relaxed) => fault,
+            BucketVerb::Put if !lost.swap(true, Ordering::Relaxed) => fault,
             _ => Fault::None,
         });
         let began = t.env.now();
@@ -562,13 +566,16 @@ pub async fn an_unanswered_barrier_is_unknown<S: Store>(t: Fixture<S>) {
 
 /// An unknown listing of leases names their class, whichever request failed.
 pub async fn an_unknown_listing_of_leases_names_the_class<S: Store>(t: Fixture<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
-    let leases = t.leases_on(&faulty, Config { ..t.config() }).await;
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let leases = t.leases_on(&faulty, LeaseConfig { ..t.config() }).await;
     let node = crate::held(&leases, &crate::terms(&leases, "node:n1", "n1:1")).await;
-    for verb in [Verb::Index, Verb::Copy] {
+    for verb in [BucketVerb::Index, BucketVerb::Copy] {
         faulty.choose(every(verb, Fault::DropRequest));
-        let certified =
-            if verb == Verb::Index { ReadConsistency::Leader } else { ReadConsistency::Quorum(leases.barrier(&node)) };
+        let certified = if verb == BucketVerb::Index {
+            ReadConsistency::Leader
+        } else {
+            ReadConsistency::Quorum(leases.barrier(&node))
+        };
         let unknown = leases.list(&class("seat"), &certified).await.unwrap_err();
         assert_eq!((unknown.op, &*unknown.resource, unknown.cause), ("list", "seat", Cause::Timeout));
         assert_eq!(unknown.landing, Landing::Settled);
@@ -580,12 +587,12 @@ pub async fn a_proved_copy_is_never_from_before_the_barrier<S: Store>(t: Fixture
     let b = bucket(&t, None).await;
     for round in 0..100 {
         let text = round.to_string();
-        stored(&b, "seat:a", Write::Removal, Expect::Any).await;
-        let again = stored(&b, "seat:a", value(&text), Expect::Any).await;
+        stored(&b, "seat:a", WriteContent::Removal, ExpectedRevision::Any).await;
+        let again = stored(&b, "seat:a", value(&text), ExpectedRevision::Any).await;
         let barrier = barrier(&b).await;
         let listing = seats(&b, &ReadConsistency::Quorum(barrier)).await.unwrap();
-        let [(_, Version { revision, value, .. })] = &listing.entries[..] else { panic!("{listing:?}") };
+        let [(_, KeyVersion { revision, value, .. })] = &listing.entries[..] else { panic!("{listing:?}") };
         assert_eq!((*revision, value.as_deref()), (again, Some(text.as_bytes())));
     }
-    assert!(matches!(b.copy(&["seat.>"], b.deadline()).await.unwrap(), Copy::Whole(_)));
+    assert!(matches!(b.read_batch(&["seat.>"], b.deadline()).await.unwrap(), BatchRead::Whole(_)));
 }

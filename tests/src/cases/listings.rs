@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::backup::Cursor;
-use coordproto::key::{Filter, Key};
-use engine::lease::Renew;
-use engine::store::counting::Counting;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::PageCursor;
+use engine::lease::RenewAnswer;
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
 use engine::store::listing::LIST_WITHIN;
-use engine::store::{Barrier, Bucket, Expect, Listing, Put, ReadConsistency, Store, Write, bulk};
+use engine::store::{
+    Barrier, Bucket, ExpectedRevision, Listing, PutAnswer, ReadConsistency, Store, WriteContent, bulk,
+};
 use engine::tasks;
-use futures_util::StreamExt;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 
 use super::stores::{bucket, bucket_through, key, stored, value};
 use crate::{Fixture, before_it_goes_on, class, eventually, held, terms};
@@ -37,7 +38,7 @@ pub(super) async fn strategies<B: Bucket>(bucket: &B) -> [ReadConsistency; 2] {
 /// Writes a record to use as a barrier.
 pub(super) async fn barrier_at<B: Bucket>(bucket: &B, name: &str) -> Barrier {
     let sent = bucket.env().now();
-    let revision = stored(bucket, name, value("barrier"), Expect::Any).await;
+    let revision = stored(bucket, name, value("barrier"), ExpectedRevision::Any).await;
     Barrier { bucket: bucket.name().into(), key: key(name), revision, sent }
 }
 
@@ -51,7 +52,7 @@ pub(super) fn seat_names(n: usize) -> Vec<String> {
 
 /// Writes these seats concurrently, and returns their revisions.
 pub(super) async fn fill<B: Bucket>(bucket: &B, seats: &[String]) -> Vec<u64> {
-    let writes: Vec<_> = seats.iter().map(|name| stored(bucket, name, value("v"), Expect::Any)).collect();
+    let writes: Vec<_> = seats.iter().map(|name| stored(bucket, name, value("v"), ExpectedRevision::Any)).collect();
     stream::iter(writes).buffered(256).collect().await
 }
 
@@ -86,7 +87,7 @@ fn keep_rewriting<B: Bucket>(bucket: &B, seats: &[String], acked: &Arc<Vec<Atomi
         let (bucket, acked, name) = (bucket.clone(), acked.clone(), name.clone());
         tasks::spawn(async move {
             loop {
-                let revision = stored(&bucket, &name, value("v"), Expect::Any).await;
+                let revision = stored(&bucket, &name, value("v"), ExpectedRevision::Any).await;
                 acked[place].store(revision, Ordering::SeqCst);
                 tokio::task::yield_now().await;
             }
@@ -104,7 +105,7 @@ pub async fn a_copy_under_rewrites_has_every_key_and_no_old_value<S: Store>(t: F
     for round in 0..50 {
         let known: Vec<u64> = acked.iter().map(|revision| revision.load(Ordering::SeqCst)).collect();
         let mut copy = BTreeMap::new();
-        let mut next = Some(Cursor::default());
+        let mut next = Some(PageCursor::default());
         while let Some(cursor) = next {
             let entries;
             (entries, next) = Box::pin(bulk::page(&b, cursor)).await.expect("nothing is failing");
@@ -159,10 +160,11 @@ pub async fn a_listing_under_rewrites_is_never_short_and_never_old<S: Store>(t: 
 
 /// Classes that fit one batch get, and classes that need several. The barrier is a record of the class, or outside it.
 pub async fn a_class_of_any_size_is_listed_whole<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     // Full scans and mirrors have their own cases.
-    let by_index = |call: &Call<'_>| if call.verb == Verb::Drain { Fault::DropRequest } else { Fault::None };
-    let faulty = Faulty::new(counting.clone(), t.env.clone(), by_index);
+    let by_index =
+        |call: &BucketCall<'_>| if call.verb == BucketVerb::Drain { Fault::DropRequest } else { Fault::None };
+    let faulty = FaultyStore::new(counting.clone(), t.env.clone(), by_index);
     let b = bucket_through(&t, &faulty, None).await;
     let all = seat_names(2_500);
     let mut revisions_of: Vec<u64> = Vec::new();
@@ -184,7 +186,7 @@ pub async fn a_class_of_any_size_is_listed_whole<S: Store>(t: Fixture<S>) {
         t.lists(want.clone(), || async { revisions(&seats(&b, &ReadConsistency::Leader).await.unwrap()) }).await;
         // No consumer can be created.
         faulty.choose(|call| match call.verb {
-            Verb::KeyScan | Verb::Drain => Fault::DropRequest,
+            BucketVerb::KeyScan | BucketVerb::Drain => Fault::DropRequest,
             _ => Fault::None,
         });
         let listing = seats(&b, &ReadConsistency::Leader).await.unwrap();
@@ -208,20 +210,20 @@ pub async fn a_class_of_the_longest_names_is_listed_whole<S: Store>(t: Fixture<S
 pub async fn every_record_is_listed_and_no_barrier<S: Store>(t: Fixture<S>) {
     let b = bucket(&t, None).await;
     for name in ["seat:a", "node:n1", "worker:w:1", "seat:team.lead", "seat:é"] {
-        stored(&b, name, value("v"), Expect::At(0)).await;
+        stored(&b, name, value("v"), ExpectedRevision::At(0)).await;
     }
-    stored(&b, "seat:gone", value("v"), Expect::At(0)).await;
-    stored(&b, "seat:gone", Write::Removal, Expect::Any).await;
+    stored(&b, "seat:gone", value("v"), ExpectedRevision::At(0)).await;
+    stored(&b, "seat:gone", WriteContent::Removal, ExpectedRevision::Any).await;
     let mut all: Vec<Key> = ["seat:a", "node:n1", "worker:w:1", "seat:team.lead", "seat:é"].map(key).into();
     all.sort_unstable();
     for certified in strategies(&b).await {
-        let every = b.list(&Filter::every(), &certified, b.deadline()).await.unwrap();
+        let every = b.list(&KeyFilter::every(), &certified, b.deadline()).await.unwrap();
         assert_eq!(every.entries.into_iter().map(|(key, _)| key).collect::<Vec<_>>(), all, "{certified:?}");
         let listing = seats(&b, &certified).await.unwrap();
         let of_class: Vec<_> = all.iter().map(Key::as_str).filter(|key| key.starts_with("seat.")).collect();
         assert_eq!(names(&listing), of_class, "{certified:?}");
     }
-    let index = b.index(&Filter::every(), b.deadline()).await.unwrap();
+    let index = b.index(&KeyFilter::every(), b.deadline()).await.unwrap();
     assert!(index.keys().all(|key| key != Key::barrier()));
 }
 
@@ -232,9 +234,9 @@ pub async fn an_empty_class_is_an_answer<S: Store>(t: Fixture<S>) {
     for certified in strategies(&b).await {
         assert_eq!(seats(&b, &certified).await.unwrap().entries, []);
     }
-    stored(&b, "seat:a", value("v"), Expect::At(0)).await;
-    stored(&b, "seat:a", Write::Removal, Expect::Any).await;
-    stored(&b, "node:a", value("v"), Expect::At(0)).await;
+    stored(&b, "seat:a", value("v"), ExpectedRevision::At(0)).await;
+    stored(&b, "seat:a", WriteContent::Removal, ExpectedRevision::Any).await;
+    stored(&b, "node:a", value("v"), ExpectedRevision::At(0)).await;
     for certified in strategies(&b).await {
         assert_eq!(seats(&b, &certified).await.unwrap().entries, [], "a marker and another class's key");
     }
@@ -252,7 +254,7 @@ pub async fn a_barrier_proves_as_long_as_its_record_stands<S: Store>(t: Fixture<
             assert_eq!(seats(&b, &quorum).await.unwrap().entries.len(), n);
             let over = barrier_at(&b, name).await;
             assert_eq!(seats(&b, &quorum).await.unwrap().entries.len(), n);
-            let removed = stored(&b, name, Write::Removal, Expect::At(over.revision)).await;
+            let removed = stored(&b, name, WriteContent::Removal, ExpectedRevision::At(over.revision)).await;
             let rest = n - usize::from(name == all[0]);
             // A marker is a record too. A replica without the marker or the purge still has a valid barrier.
             t.lists(rest, || async { seats(&b, &quorum).await.unwrap().entries.len() }).await;
@@ -267,11 +269,11 @@ pub async fn a_barrier_proves_as_long_as_its_record_stands<S: Store>(t: Fixture<
 /// An expired barrier proves nothing. The records that it should prove have expired too.
 pub async fn a_barrier_that_has_aged_away_proves_nothing<S: Store>(t: Fixture<S>) {
     let b = bucket(&t, Some(Duration::from_millis(1_200))).await;
-    stored(&b, "seat:a", value("v"), Expect::At(0)).await;
+    stored(&b, "seat:a", value("v"), ExpectedRevision::At(0)).await;
     let old = barrier(&b).await;
     eventually(&t.env, "the barrier is gone", || async {
-        let copy = b.copy(&[Key::barrier().as_str()], b.deadline()).await.unwrap();
-        (copy == engine::store::Copy::Whole(engine::store::ReplicaSnapshot::default())).then_some(())
+        let copy = b.read_batch(&[Key::barrier().as_str()], b.deadline()).await.unwrap();
+        (copy == engine::store::BatchRead::Whole(engine::store::ReplicaSnapshot::default())).then_some(())
     })
     .await;
     refused(&t, &b, &old).await;
@@ -281,12 +283,12 @@ pub async fn a_barrier_that_has_aged_away_proves_nothing<S: Store>(t: Fixture<S>
 
 /// Every batch get of a large class returns the barrier's record. If it changes between two, the later revision is listed.
 pub async fn a_barrier_that_moves_meanwhile_is_listed_as_it_was_read_last<S: Store>(t: Fixture<S>) {
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let direct = bucket(&t, None).await;
     let b = bucket_through(&t, &faulty, None).await;
     let all = seat_names(4_200);
     fill(&direct, &all).await;
-    for (n, then) in [value("later"), Write::Removal].into_iter().enumerate() {
+    for (n, then) in [value("later"), WriteContent::Removal].into_iter().enumerate() {
         let at = &all[1_500 + n];
         eventually(&t.env, "a listing whose last part has what was written", || async {
             let before = barrier_at(&direct, at).await;
@@ -296,12 +298,13 @@ pub async fn a_barrier_that_moves_meanwhile_is_listed_as_it_was_read_last<S: Sto
             // One request for all keys, then five parts, four at a time. The fifth starts after another was answered.
             faulty.choose(move |call| {
                 match call.verb {
-                    Verb::Drain => return Fault::DropRequest,
-                    Verb::Copy => asked.insert(call.about.to_owned()),
+                    BucketVerb::Drain => return Fault::DropRequest,
+                    BucketVerb::Copy => asked.insert(call.about.to_owned()),
                     _ => return Fault::None,
                 };
                 if asked.len() == 6 && moves.load(Ordering::Relaxed) == 0 {
-                    let after = before_it_goes_on(stored(&below, &at, write.clone(), Expect::At(stands.revision)));
+                    let after =
+                        before_it_goes_on(stored(&below, &at, write.clone(), ExpectedRevision::At(stands.revision)));
                     moves.store(after, Ordering::Relaxed);
                 }
                 Fault::None
@@ -318,7 +321,7 @@ pub async fn a_barrier_that_moves_meanwhile_is_listed_as_it_was_read_last<S: Sto
             if t.lags() && found == [before.revision] {
                 return None;
             }
-            let want = if then == Write::Removal { vec![] } else { vec![after] };
+            let want = if then == WriteContent::Removal { vec![] } else { vec![after] };
             assert_eq!(found, want, "{then:?}, {} before", before.revision);
             assert_eq!(listing.entries.len(), 4_200 - n);
             Some(())
@@ -329,13 +332,13 @@ pub async fn a_barrier_that_moves_meanwhile_is_listed_as_it_was_read_last<S: Sto
 
 /// A holder's last renewal serves as the barrier for listing leases, so the listing writes nothing.
 pub async fn a_renewal_carries_a_listing_of_the_leases<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     let leases = t.leases_on(&counting, t.config()).await;
     let node = held(&leases, &terms(&leases, "node:n1", "n1:1")).await;
     let seat = held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
     let duty = held(&leases, &terms(&leases, "worker:a", "n1:1")).await;
     // The seat was claimed after the node's last renewal, so only the next renewal proves it.
-    assert_eq!(leases.renew(&node).await.unwrap(), Renew::Extended);
+    assert_eq!(leases.renew(&node).await.unwrap(), RenewAnswer::Extended);
     counting.take();
     for (barrier, class_name, name) in [
         (leases.barrier(&node), "seat", "seat:a"),
@@ -363,6 +366,6 @@ pub async fn a_barrier_is_written_whatever_stands_there<S: Store>(t: Fixture<S>)
     for barrier in [one, other] {
         assert_eq!(seats(&b, &ReadConsistency::Quorum(barrier)).await.unwrap().entries, []);
     }
-    let seat = b.put(&key("seat:a"), value("v"), Expect::At(0)).await.unwrap();
-    assert!(matches!(seat, Put::Stored(_)));
+    let seat = b.put(&key("seat:a"), value("v"), ExpectedRevision::At(0)).await.unwrap();
+    assert!(matches!(seat, PutAnswer::Stored(_)));
 }

@@ -7,8 +7,8 @@ use coordproto::answer::Landing;
 use coordproto::record::mailbox::Mailbox;
 use coordproto::slot::MAILBOXES;
 use engine::slots::mailboxes::Mailboxes;
-use engine::slots::table::{Change, Create, Row};
-use engine::store::faulty::{Fault, Verb};
+use engine::slots::table::{ChangeAnswer, CreateAnswer, Row};
+use engine::store::faulty::{BucketVerb, Fault};
 use engine::store::{Bucket, Store};
 use futures_util::future::{join, join_all};
 use jiff::Timestamp;
@@ -36,14 +36,14 @@ fn row(record: &Mailbox, revision: u64) -> Row<Mailbox> {
 
 async fn created<S: Store>(mailboxes: &Mailboxes<S>, record: &Mailbox) -> u64 {
     match mailboxes.create(record).await.expect("a definite answer") {
-        Create::Created(revision) => revision,
-        Create::Exists(mailbox) => panic!("{mailbox:?} exists"),
+        CreateAnswer::Created(revision) => revision,
+        CreateAnswer::Exists(mailbox) => panic!("{mailbox:?} exists"),
     }
 }
 
 async fn updated<S: Store>(mailboxes: &Mailboxes<S>, record: &Mailbox, revision: u64) -> u64 {
     match mailboxes.update(record, revision).await.expect("a definite answer") {
-        Change::Applied(revision) => revision,
+        ChangeAnswer::Applied(revision) => revision,
         other => panic!("{other:?}"),
     }
 }
@@ -54,18 +54,18 @@ pub async fn a_mailbox_is_recorded_once<S: Store>(t: Fixture<S>) {
     assert_eq!(m.get("alpha").await.unwrap(), None);
     let first = created(&m, &present("alpha")).await;
     let stands = row(&present("alpha"), first);
-    assert_eq!(m.create(&present("alpha").absent(at(9))).await.unwrap(), Create::Exists(stands.clone()));
+    assert_eq!(m.create(&present("alpha").absent(at(9))).await.unwrap(), CreateAnswer::Exists(stands.clone()));
     assert_eq!(m.get("alpha").await.unwrap(), Some(stands));
     let retiring = present("alpha").absent(at(0)).retiring(at(5));
     let second = updated(&m, &retiring, first).await;
-    assert_eq!(m.create(&present("alpha")).await.unwrap(), Create::Exists(row(&retiring, second)));
+    assert_eq!(m.create(&present("alpha")).await.unwrap(), CreateAnswer::Exists(row(&retiring, second)));
 }
 
 /// Each change of a mailbox names the revision it is based on: a seat missing, its mailbox retiring, the record deleted.
 pub async fn every_change_of_a_mailbox_is_conditional<S: Store>(t: Fixture<S>) {
     let m = mailboxes(&t.store, &t).await;
-    assert_eq!(m.update(&present("alpha"), 0).await.unwrap(), Change::Absent);
-    assert_eq!(m.delete("alpha", 0).await.unwrap(), Change::Absent);
+    assert_eq!(m.update(&present("alpha"), 0).await.unwrap(), ChangeAnswer::Absent);
+    assert_eq!(m.delete("alpha", 0).await.unwrap(), ChangeAnswer::Absent);
     assert_eq!(bucket(&t, &MAILBOXES).await.get(&raw_key("alpha")).await.unwrap(), None, "nothing was written");
     let (absent, retiring) = (present("alpha").absent(at(0)), present("alpha").absent(at(0)).retiring(at(5)));
     let first = created(&m, &present("alpha")).await;
@@ -73,18 +73,22 @@ pub async fn every_change_of_a_mailbox_is_conditional<S: Store>(t: Fixture<S>) {
     let third = updated(&m, &retiring, second).await;
     let stands = row(&retiring, third);
     for stale in [0, first, second] {
-        assert_eq!(m.update(&present("alpha"), stale).await.unwrap(), Change::Conflict(stands.clone()), "at {stale}");
-        assert_eq!(m.delete("alpha", stale).await.unwrap(), Change::Conflict(stands.clone()), "at {stale}");
+        assert_eq!(
+            m.update(&present("alpha"), stale).await.unwrap(),
+            ChangeAnswer::Conflict(stands.clone()),
+            "at {stale}"
+        );
+        assert_eq!(m.delete("alpha", stale).await.unwrap(), ChangeAnswer::Conflict(stands.clone()), "at {stale}");
     }
     assert_eq!(m.get("alpha").await.unwrap(), Some(stands));
-    assert!(matches!(m.delete("alpha", third).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(m.delete("alpha", third).await.unwrap(), ChangeAnswer::Applied(_)));
     assert_eq!(
         bucket(&t, &MAILBOXES).await.get(&raw_key("alpha")).await.unwrap().and_then(|version| version.value),
         None,
         "its value is gone"
     );
-    assert_eq!(m.update(&present("alpha"), third).await.unwrap(), Change::Absent);
-    assert_eq!(m.delete("alpha", third).await.unwrap(), Change::Absent);
+    assert_eq!(m.update(&present("alpha"), third).await.unwrap(), ChangeAnswer::Absent);
+    assert_eq!(m.delete("alpha", third).await.unwrap(), ChangeAnswer::Absent);
     assert!(created(&m, &present("alpha")).await > third, "a revision is never given twice");
 }
 
@@ -105,10 +109,10 @@ pub async fn a_returning_seat_and_the_sweep_do_not_both_win<S: Store>(t: Fixture
         let (back, marked) = join(back, m.update(&retiring, revision)).await;
         let stands = m.get(&handle).await.unwrap().expect("it stands");
         match (back, marked.expect("a definite answer")) {
-            (Change::Applied(won), Change::Conflict(seen)) => {
+            (ChangeAnswer::Applied(won), ChangeAnswer::Conflict(seen)) => {
                 assert_eq!((&seen, seen.revision, &seen.record), (&stands, won, &present(&handle)), "round {round}");
             }
-            (Change::Conflict(seen), Change::Applied(won)) => {
+            (ChangeAnswer::Conflict(seen), ChangeAnswer::Applied(won)) => {
                 assert_eq!((&seen, seen.revision, &seen.record), (&stands, won, &retiring), "round {round}");
             }
             both => panic!("round {round}: {both:?}"),
@@ -121,11 +125,11 @@ pub async fn a_returning_seat_and_the_sweep_do_not_both_win<S: Store>(t: Fixture
         };
         let (back, deleted) = join(back, m.delete(&handle, revision)).await;
         match (back, deleted.expect("a definite answer")) {
-            (Change::Applied(won), Change::Conflict(seen)) => {
+            (ChangeAnswer::Applied(won), ChangeAnswer::Conflict(seen)) => {
                 assert_eq!(seen, row(&present(&handle), won), "round {round}");
                 assert_eq!(m.get(&handle).await.unwrap(), Some(seen), "round {round}");
             }
-            (Change::Absent, Change::Applied(_)) => {
+            (ChangeAnswer::Absent, ChangeAnswer::Applied(_)) => {
                 assert_eq!(m.get(&handle).await.unwrap(), None, "round {round}");
                 let anew = created(&m, &present(&handle)).await;
                 assert!(anew > revision, "round {round}");
@@ -135,11 +139,14 @@ pub async fn a_returning_seat_and_the_sweep_do_not_both_win<S: Store>(t: Fixture
 
         let revision = m.get(&handle).await.unwrap().expect("it stands").revision;
         let (back, deleted) = join(m.create(&present(&handle)), m.delete(&handle, revision)).await;
-        assert!(matches!(deleted, Ok(Change::Applied(_))), "a record that exists is not written over: {deleted:?}");
+        assert!(
+            matches!(deleted, Ok(ChangeAnswer::Applied(_))),
+            "a record that exists is not written over: {deleted:?}"
+        );
         let stands = m.get(&handle).await.unwrap();
         match back.expect("a definite answer") {
-            Create::Created(won) => assert_eq!(stands, Some(row(&present(&handle), won)), "round {round}"),
-            Create::Exists(_) => assert_eq!(stands, None, "round {round}"),
+            CreateAnswer::Created(won) => assert_eq!(stands, Some(row(&present(&handle), won)), "round {round}"),
+            CreateAnswer::Exists(_) => assert_eq!(stands, None, "round {round}"),
         }
     }
 }
@@ -149,20 +156,20 @@ pub async fn of_many_changes_of_a_mailbox_one_happens<S: Store>(t: Fixture<S>) {
     let m = mailboxes(&t.store, &t).await;
     for round in 0..5 {
         let told = join_all((0..8).map(|_| async { m.create(&present("alpha")).await })).await;
-        let told: Vec<Create<Mailbox>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        let told: Vec<CreateAnswer<Mailbox>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
         let stands = m.get("alpha").await.unwrap().expect("it stands");
-        assert_eq!(told.iter().filter(|told| **told == Create::Created(stands.revision)).count(), 1, "{told:?}");
-        assert_eq!(told.iter().filter(|told| **told == Create::Exists(stands.clone())).count(), 7, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == CreateAnswer::Created(stands.revision)).count(), 1, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == CreateAnswer::Exists(stands.clone())).count(), 7, "{told:?}");
         let stamps: Vec<Mailbox> = (0..8).map(|i| present("alpha").absent(at(i))).collect();
         let told = join_all(stamps.iter().map(|stamp| m.update(stamp, stands.revision))).await;
-        let told: Vec<Change<Mailbox>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        let told: Vec<ChangeAnswer<Mailbox>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
         let stands = m.get("alpha").await.unwrap().expect("it stands");
-        assert_eq!(told.iter().filter(|told| **told == Change::Applied(stands.revision)).count(), 1, "{told:?}");
-        assert_eq!(told.iter().filter(|told| **told == Change::Conflict(stands.clone())).count(), 7, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == ChangeAnswer::Applied(stands.revision)).count(), 1, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == ChangeAnswer::Conflict(stands.clone())).count(), 7, "{told:?}");
         let told = join_all((0..8).map(|_| m.delete("alpha", stands.revision))).await;
-        let told: Vec<Change<Mailbox>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-        assert_eq!(told.iter().filter(|told| matches!(told, Change::Applied(_))).count(), 1, "{told:?}");
-        assert_eq!(told.iter().filter(|told| **told == Change::Absent).count(), 7, "round {round}: {told:?}");
+        let told: Vec<ChangeAnswer<Mailbox>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        assert_eq!(told.iter().filter(|told| matches!(told, ChangeAnswer::Applied(_))).count(), 1, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == ChangeAnswer::Absent).count(), 7, "round {round}: {told:?}");
     }
 }
 
@@ -232,7 +239,7 @@ pub async fn without_an_answer_nothing_is_said_of_a_mailbox<S: Store>(t: Fixture
         assert_unknown(f.create(&present("new")).await, "create", Landing::InFlight);
         assert_unknown(f.update(&present(&old).absent(at(0)), old_at).await, "update", Landing::InFlight);
         assert_unknown(f.update(&present(&old).absent(at(0)), 0).await, "update", Landing::Settled);
-        let unwritten = mailboxes(&failing_at(&t, Verb::Put, fault), &t).await;
+        let unwritten = mailboxes(&failing_at(&t, BucketVerb::Put, fault), &t).await;
         assert_unknown(unwritten.delete(&end, end_at).await, "delete", Landing::InFlight);
         assert_unknown(f.delete(&end, 0).await, "delete", Landing::Settled);
         assert_eq!(m.get("new").await.unwrap().is_some(), landed, "{fault:?}");
@@ -244,7 +251,7 @@ pub async fn without_an_answer_nothing_is_said_of_a_mailbox<S: Store>(t: Fixture
 /// A stale replica shows a returned seat as missing. The seat is not retired.
 pub async fn the_past_retires_nothing<S: Store>(t: Fixture<S>) {
     let m = mailboxes(&t.store, &t).await;
-    let f = mailboxes(&failing_at(&t, Verb::Read, Fault::Stale), &t).await;
+    let f = mailboxes(&failing_at(&t, BucketVerb::Read, Fault::Stale), &t).await;
     let absent = present("alpha").absent(at(0));
     let first = created(&m, &absent).await;
     f.get("alpha").await.unwrap().expect("it is missing");
@@ -252,7 +259,7 @@ pub async fn the_past_retires_nothing<S: Store>(t: Fixture<S>) {
     f.get("alpha").await.unwrap().expect("it is back");
     let stands = row(&present("alpha"), back);
     assert_eq!(f.get("alpha").await.unwrap(), Some(stands.clone()));
-    assert_eq!(f.update(&absent.retiring(at(5)), first).await.unwrap(), Change::Conflict(stands.clone()));
-    assert_eq!(f.delete("alpha", first).await.unwrap(), Change::Conflict(stands));
+    assert_eq!(f.update(&absent.retiring(at(5)), first).await.unwrap(), ChangeAnswer::Conflict(stands.clone()));
+    assert_eq!(f.delete("alpha", first).await.unwrap(), ChangeAnswer::Conflict(stands));
     assert_eq!(m.get("alpha").await.unwrap(), Some(row(&present("alpha"), back)));
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordproto::key::Key;
-use engine::store::counting::{Calls, Counting};
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::{Bucket, Expect, ReadConsistency, Store, Write};
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, ReadConsistency, Store, WriteContent};
 
 use super::listings::{barrier, fill, seat_names, seats};
 use super::stores::{bucket, bucket_through, key, stored, value};
@@ -16,19 +16,20 @@ use crate::{Fixture, before_it_goes_on, eventually};
 const KEYS: usize = 300;
 
 /// What a listing from a mirror costs at rest.
-const AT_REST: Calls = Calls { read: 0, put: 0, purge: 0, index: 0, pass: 0, copy: 0, drain: 0, standing: 1, asked: 0 };
+const AT_REST: RequestCounts =
+    RequestCounts { read: 0, put: 0, purge: 0, index: 0, pass: 0, copy: 0, drain: 0, standing: 1, asked: 0 };
 
 /// Expects these requests, where no stale replica causes more.
 #[track_caller]
-pub(super) fn costs<S: Store>(t: &Fixture<S>, made: Calls, want: Calls) {
+pub(super) fn costs<S: Store>(t: &Fixture<S>, made: RequestCounts, want: RequestCounts) {
     assert!(t.lags() || made == want, "{made:?}, not {want:?}");
 }
 
 /// A bucket of seats, with a reader and a writer that share no notes.
 struct Seats<S: Store> {
-    counting: Counting<S>,
-    faulty: Faulty<Counting<S>>,
-    reader: Faulty<Counting<S::Bucket>>,
+    counting: CountingStore<S>,
+    faulty: FaultyStore<CountingStore<S>>,
+    reader: FaultyStore<CountingStore<S::Bucket>>,
     writer: S::Bucket,
     names: Vec<String>,
     want: BTreeMap<Key, u64>,
@@ -36,8 +37,8 @@ struct Seats<S: Store> {
 
 impl<S: Store> Seats<S> {
     async fn new(t: &Fixture<S>, age: Option<Duration>) -> Seats<S> {
-        let counting = Counting::new(t.store.clone());
-        let faulty = Faulty::new(counting.clone(), t.env.clone(), |_| Fault::None);
+        let counting = CountingStore::new(t.store.clone());
+        let faulty = FaultyStore::new(counting.clone(), t.env.clone(), |_| Fault::None);
         let (reader, writer) = (bucket_through(t, &faulty, age).await, bucket(t, age).await);
         let names = seat_names(KEYS);
         let want = names.iter().map(|name| key(name)).zip(fill(&writer, &names).await).collect();
@@ -57,11 +58,11 @@ impl<S: Store> Seats<S> {
 
     async fn write(&mut self, number: usize) {
         let name = &self.names[number];
-        self.want.insert(key(name), stored(&self.writer, name, value("again"), Expect::Any).await);
+        self.want.insert(key(name), stored(&self.writer, name, value("again"), ExpectedRevision::Any).await);
     }
 
     async fn remove(&mut self, number: usize) {
-        stored(&self.writer, &self.names[number], Write::Removal, Expect::Any).await;
+        stored(&self.writer, &self.names[number], WriteContent::Removal, ExpectedRevision::Any).await;
         self.want.remove(&key(&self.names[number]));
     }
 
@@ -71,7 +72,7 @@ impl<S: Store> Seats<S> {
     }
 
     /// Lists, compares the result with what was written, and returns the requests.
-    async fn checked_by(&self, certified: &ReadConsistency) -> Calls {
+    async fn checked_by(&self, certified: &ReadConsistency) -> RequestCounts {
         self.counting.take();
         let listing = seats(&self.reader, certified).await.expect("a listing");
         let listed: Vec<(&Key, &u64)> = listing.entries.iter().map(|(key, at)| (key, &at.revision)).collect();
@@ -79,11 +80,11 @@ impl<S: Store> Seats<S> {
         self.counting.take()
     }
 
-    async fn checked(&self) -> Calls {
+    async fn checked(&self) -> RequestCounts {
         self.checked_by(&ReadConsistency::Leader).await
     }
 
-    async fn checked_by_quorum(&self) -> Calls {
+    async fn checked_by_quorum(&self) -> RequestCounts {
         self.checked_by(&ReadConsistency::Quorum(barrier(&self.writer).await)).await
     }
 }
@@ -92,27 +93,27 @@ impl<S: Store> Seats<S> {
 pub async fn repeated_listing_reads_only_the_changes<S: Store>(t: Fixture<S>) {
     let mut s = Seats::new(&t, None).await;
     assert_eq!(s.checked().await.standing, 0, "one listing loads no mirror");
-    costs(&t, s.checked().await, Calls { copy: 1, ..AT_REST });
+    costs(&t, s.checked().await, RequestCounts { copy: 1, ..AT_REST });
     s.until_at_rest(&t).await;
     s.write(7).await;
-    costs(&t, s.checked().await, Calls { copy: 1, ..AT_REST });
+    costs(&t, s.checked().await, RequestCounts { copy: 1, ..AT_REST });
     let values = seats(&s.reader, &ReadConsistency::Leader).await.unwrap().entries;
     let values: Vec<_> = values[6..9].iter().map(|(_, version)| version.value.as_deref().unwrap()).collect();
     assert_eq!(values, [&b"v"[..], b"again", b"v"]);
-    costs(&t, s.checked_by_quorum().await, Calls { copy: 1, ..AT_REST });
+    costs(&t, s.checked_by_quorum().await, RequestCounts { copy: 1, ..AT_REST });
 
     for number in 100..150 {
         s.remove(number).await;
     }
     s.checked().await;
-    costs(&t, s.checked().await, Calls { standing: 2, copy: 2, ..AT_REST });
+    costs(&t, s.checked().await, RequestCounts { standing: 2, copy: 2, ..AT_REST });
     for number in 100..150 {
         s.purge(number).await;
     }
-    costs(&t, s.checked().await, Calls { standing: 2, index: 1, ..AT_REST });
+    costs(&t, s.checked().await, RequestCounts { standing: 2, index: 1, ..AT_REST });
     s.until_at_rest(&t).await;
     t.env.sleep(Duration::from_millis(100)).await;
-    assert_eq!(s.counting.take(), Calls::default(), "no request at rest");
+    assert_eq!(s.counting.take(), RequestCounts::default(), "no request at rest");
 }
 
 /// Expiry costs no further request.
@@ -120,7 +121,7 @@ pub async fn expired_records_leave_the_mirror<S: Store>(t: Fixture<S>) {
     let mut s = Seats::new(&t, Some(Duration::from_secs(3))).await;
     let listed = async |s: &Seats<S>| seats(&s.reader, &ReadConsistency::Leader).await.unwrap().entries;
     let until = t.env.now() + Duration::from_secs(60);
-    let mut last = Calls::default();
+    let mut last = RequestCounts::default();
     while listed(&s).await.iter().any(|(listed, _)| *listed != key(&s.names[0])) {
         assert!(t.env.now() < until, "the others never expire");
         s.write(0).await;
@@ -130,7 +131,7 @@ pub async fn expired_records_leave_the_mirror<S: Store>(t: Fixture<S>) {
         last = s.counting.take();
     }
     // A broker deletes the records over some milliseconds.
-    assert!(!t.leaps || last == Calls { copy: 1, ..AT_REST }, "{last:?}");
+    assert!(!t.leaps || last == RequestCounts { copy: 1, ..AT_REST }, "{last:?}");
 }
 
 /// The replica has dropped a replaced version and lacks its replacement. The mirror's count matches all the same.
@@ -140,10 +141,10 @@ pub async fn tail_with_a_hole_leaves_no_old_value<S: Store>(t: Fixture<S>) {
     s.write(6).await;
     let (writer, name, mut tails) = (s.writer.clone(), s.names[5].clone(), 0);
     s.faulty.choose(move |call| {
-        tails += usize::from(call.verb == Verb::Drain);
+        tails += usize::from(call.verb == BucketVerb::Drain);
         match call.verb {
-            Verb::Drain if tails == 1 => {
-                before_it_goes_on(stored(&writer, &name, value("newest"), Expect::Any));
+            BucketVerb::Drain if tails == 1 => {
+                before_it_goes_on(stored(&writer, &name, value("newest"), ExpectedRevision::Any));
                 Fault::Stale
             }
             _ => Fault::None,
@@ -164,12 +165,12 @@ pub async fn old_marker_in_the_mirror_hides_no_key<S: Store>(t: Fixture<S>) {
         s.write(9).await;
         let (mut heads, mut tails) = (0, 0);
         s.faulty.choose(move |call| {
-            heads += usize::from(call.verb == Verb::StreamState);
-            tails += usize::from(call.verb == Verb::Drain);
+            heads += usize::from(call.verb == BucketVerb::StreamState);
+            tails += usize::from(call.verb == BucketVerb::Drain);
             match call.verb {
-                Verb::StreamState if heads <= stale_heads => Fault::Stale,
+                BucketVerb::StreamState if heads <= stale_heads => Fault::Stale,
                 // Either only the second head knows better, or only a replica does.
-                Verb::Drain if stale_heads == 1 && tails != 2 => Fault::Stale,
+                BucketVerb::Drain if stale_heads == 1 && tails != 2 => Fault::Stale,
                 _ => Fault::None,
             }
         });
@@ -188,7 +189,7 @@ pub async fn quorum_listing_refuses_a_stale_head_and_follows_a_hole_with_a_barri
 
     let mut s = Seats::mirrored(&t).await;
     s.write(2).await;
-    s.faulty.choose(|call| if call.verb == Verb::StreamState { Fault::Stale } else { Fault::None });
+    s.faulty.choose(|call| if call.verb == BucketVerb::StreamState { Fault::Stale } else { Fault::None });
     assert!(s.checked_by_quorum().await.index > 0);
 }
 
@@ -197,8 +198,8 @@ pub async fn mirror_under_random_faults_lists_what_was_written<S: Store>(t: Fixt
     let mut s = Seats::mirrored(&t).await;
     let env = t.env.clone();
     s.faulty.choose(move |call| match (call.verb, env.below(40)) {
-        (Verb::StreamState | Verb::Drain, 0..=3) => Fault::Stale,
-        (Verb::StreamState | Verb::Drain, 4) => Fault::DropReply,
+        (BucketVerb::StreamState | BucketVerb::Drain, 0..=3) => Fault::Stale,
+        (BucketVerb::StreamState | BucketVerb::Drain, 4) => Fault::DropReply,
         _ => Fault::None,
     });
     let (steps, mut from_mirror) = (if t.leaps { 400 } else { 60 }, 0);

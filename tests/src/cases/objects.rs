@@ -4,7 +4,7 @@ use coordproto::answer::Unknown;
 use coordproto::record::objects::CollectionRecord;
 use coordproto::slot::OBJECTS;
 use engine::slots::objects::{BootRefused, Objects};
-use engine::store::counting::Counting;
+use engine::store::counting::CountingStore;
 use engine::store::faulty::Fault;
 use engine::store::{Bucket, Store, VALUE_BYTES_MAX};
 use futures_util::future::join_all;
@@ -74,7 +74,7 @@ pub async fn the_newest_collection_is_told<S: Store>(t: Fixture<S>) {
 
 /// An empty name and an oversized report are refused before any request is sent.
 pub async fn a_backend_without_a_name_is_refused<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let o = objects(&t, &store).await;
     store.take();
     assert!(matches!(o.agree_backend("").await, Err(BootRefused::BadArgument(error)) if error.what == "backend"));

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use coordproto::key::KEY_BYTES_MAX;
-use coordproto::slot::{DUTIES, DUTY_TTL_MAX, LEASES, Retention, SLOTS, Slot};
-use engine::lease::{Config, Leases, Refusal};
-use engine::slots::Settings;
+use coordproto::slot::{DUTIES, DUTY_TTL_MAX, LEASES, RetentionSettings, SLOTS, Slot};
+use engine::lease::{LeaseConfig, Leases, Refusal};
+use engine::slots::BucketSettings;
 use engine::slots::buckets::Buckets;
-use engine::slots::fires::{Fire, Fires};
-use engine::store::counting::Counting;
-use engine::store::{Bucket, BucketSpec, Expect, NAME_BYTES_MAX, OpenError, Put, Store, Write};
+use engine::slots::fires::{FireClaim, Fires};
+use engine::store::counting::CountingStore;
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, NAME_BYTES_MAX, OpenError, PutAnswer, Store, WriteContent};
 use jiff::Timestamp;
 
 use crate::{Fixture, held, list, refused, resource, terms};
@@ -37,7 +37,7 @@ pub async fn the_ttl_in_force_can_be_asked_for<S: Store>(t: Fixture<S>) {
 /// A bucket with too few replicas is refused, and the error has both counts. One with more is accepted.
 pub async fn a_bucket_short_of_copies_is_refused<S: Store>(t: Fixture<S>) {
     let open = async |replicas, prefix: &str| {
-        let config = Config { replicas, prefix: format!("{}_{prefix}", t.prefix), ..t.config() };
+        let config = LeaseConfig { replicas, prefix: format!("{}_{prefix}", t.prefix), ..t.config() };
         Leases::open(t.env.clone(), &t.store, &config).await.map(drop)
     };
     open(1, "one").await.unwrap();
@@ -55,7 +55,7 @@ pub async fn the_duties_age_is_only_raised<S: Store>(t: Fixture<S>) {
     for (prefix, found, want) in
         [("short", DUTY_TTL_MAX / 3, DUTY_TTL_MAX), ("long", DUTY_TTL_MAX * 2, DUTY_TTL_MAX * 2)]
     {
-        let config = Config { prefix: format!("{}_{prefix}", t.prefix), ..t.config() };
+        let config = LeaseConfig { prefix: format!("{}_{prefix}", t.prefix), ..t.config() };
         let spec = BucketSpec::of(&DUTIES, &config.prefix, config.lease_ttl, config.replicas);
         t.store.open(&BucketSpec { age: Some(found), raise_age: false, ..spec.clone() }).await.unwrap();
         t.leases_with(config).await;
@@ -66,13 +66,13 @@ pub async fn the_duties_age_is_only_raised<S: Store>(t: Fixture<S>) {
 
 /// Settings that no broker accepts are refused before any request is sent.
 pub async fn an_impossible_retention_is_refused_before_anything_is_asked<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     for (bad, rule) in [
-        (Config { lease_ttl: Duration::from_millis(99), ..t.config() }, "at least 100ms"),
-        (Config { replicas: 2, ..t.config() }, "1, 3 or 5"),
-        (Config { replicas: 0, ..t.config() }, "1, 3 or 5"),
-        (Config { prefix: "a b".into(), ..t.config() }, "A-Z a-z 0-9 _ -"),
-        (Config { prefix: "x".repeat(NAME_BYTES_MAX - 6), ..t.config() }, "at most 252"),
+        (LeaseConfig { lease_ttl: Duration::from_millis(99), ..t.config() }, "at least 100ms"),
+        (LeaseConfig { replicas: 2, ..t.config() }, "1, 3 or 5"),
+        (LeaseConfig { replicas: 0, ..t.config() }, "1, 3 or 5"),
+        (LeaseConfig { prefix: "a b".into(), ..t.config() }, "A-Z a-z 0-9 _ -"),
+        (LeaseConfig { prefix: "x".repeat(NAME_BYTES_MAX - 6), ..t.config() }, "at most 252"),
     ] {
         let error = Leases::open(t.env.clone(), &counting, &bad).await.map(drop).unwrap_err();
         assert!(matches!(error, OpenError::BadArgument(_)) && error.to_string().contains(rule), "{error}");
@@ -88,19 +88,22 @@ pub async fn an_impossible_retention_is_refused_before_anything_is_asked<S: Stor
     };
     let bucket = t.store.open(&longest).await.unwrap();
     let key = resource(&format!("seat:{}", "k".repeat(KEY_BYTES_MAX - "seat.".len()))).key().clone();
-    assert!(matches!(bucket.put(&key, Write::Value("v".into()), Expect::At(0)).await.unwrap(), Put::Stored(_)));
+    assert!(matches!(
+        bucket.put(&key, WriteContent::Value("v".into()), ExpectedRevision::At(0)).await.unwrap(),
+        PutAnswer::Stored(_)
+    ));
     assert_eq!(list(&bucket, "seat").await.unwrap().entries.len(), 1, "with the longest key in it");
 }
 
 /// One call opens every bucket of the table. A second node with other settings uses the same buckets and records.
 pub async fn every_bucket_of_the_table_is_opened_and_adopted<S: Store>(t: Fixture<S>) {
     let ours = t.settings();
-    let retention = Retention {
+    let retention = RetentionSettings {
         lease_ttl: Duration::from_secs(10),
         rate_window: Duration::from_secs(60),
         reconcile_interval: Duration::from_secs(1),
     };
-    let theirs = Settings { retention, ..t.settings() };
+    let theirs = BucketSettings { retention, ..t.settings() };
     let first = Buckets::open(&t.env, &t.store, &ours).await.unwrap();
     let second = Buckets::open(&t.env, &t.store, &theirs).await.unwrap();
     for shared in [&first, &second] {
@@ -114,9 +117,9 @@ pub async fn every_bucket_of_the_table_is_opened_and_adopted<S: Store>(t: Fixtur
     let at = Timestamp::UNIX_EPOCH;
     assert_eq!(
         (a.claim_fire("x", at).await.unwrap(), b.claim_fire("x", at).await.unwrap()),
-        (Fire::Claimed, Fire::Taken)
+        (FireClaim::Claimed, FireClaim::Taken)
     );
-    let config = |lease_ttl| Config { lease_ttl, ..t.config() };
+    let config = |lease_ttl| LeaseConfig { lease_ttl, ..t.config() };
     let leases = t.leases_on(&first, config(ours.retention.lease_ttl)).await;
     held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
     let leases = t.leases_on(&second, config(retention.lease_ttl)).await;
@@ -126,7 +129,7 @@ pub async fn every_bucket_of_the_table_is_opened_and_adopted<S: Store>(t: Fixtur
 
 /// A node does not boot when buckets have too few replicas. The error names every such bucket, with both counts.
 pub async fn every_bucket_short_of_copies_is_named<S: Store>(t: Fixture<S>) {
-    let copies = |replicas| Settings { replicas, ..t.settings() };
+    let copies = |replicas| BucketSettings { replicas, ..t.settings() };
     Buckets::open(&t.env, &t.store, &copies(1)).await.unwrap();
     let error = Buckets::open(&t.env, &t.store, &copies(3)).await.map(drop).unwrap_err();
     assert!(!error.is_retriable(), "{error}");

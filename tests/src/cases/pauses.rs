@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
 use coordproto::key::Key;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::record::seat_pause::SeatPause;
 use coordproto::slot::POSITIONS;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::pauses::{Dispatch, SeatPauses};
-use engine::slots::table::{Change, Create, Row};
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::follow::{WatchEvent, Watcher};
-use engine::store::{Bucket, BucketSpec, Expect, Put, Store, Write};
+use engine::slots::table::{ChangeAnswer, CreateAnswer, Row};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::follow::{RecordWatcher, WatchEvent};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
 use futures_util::future::join_all;
 
 use crate::{Fixture, eventually};
@@ -28,11 +28,11 @@ async fn pauses<S: Store>(t: &Fixture<S>) -> SeatPauses<S> {
 }
 
 /// The same pauses through a store with these key scan faults, one for each scan.
-async fn faulty<S: Store>(t: &Fixture<S>, faults: impl IntoIterator<Item = Fault>) -> SeatPauses<Faulty<S>> {
+async fn faulty<S: Store>(t: &Fixture<S>, faults: impl IntoIterator<Item = Fault>) -> SeatPauses<FaultyStore<S>> {
     let mut faults: Vec<Fault> = faults.into_iter().collect();
     faults.reverse();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |call: &Call<'_>| match call.verb {
-        Verb::KeyScan => faults.pop().unwrap_or(Fault::None),
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::KeyScan => faults.pop().unwrap_or(Fault::None),
         _ => Fault::None,
     });
     SeatPauses::open(&store, &t.settings()).await.expect("the bucket opens")
@@ -46,9 +46,9 @@ async fn bucket<S: Store>(t: &Fixture<S>) -> S::Bucket {
 }
 
 async fn stored<B: Bucket>(bucket: &B, key: &Key, value: impl Into<Bytes>) -> u64 {
-    match bucket.put(key, Write::Value(value.into()), Expect::Any).await.expect("a definite answer") {
-        Put::Stored(revision) => revision,
-        Put::Conflict(found) => panic!("{found:?}"),
+    match bucket.put(key, WriteContent::Value(value.into()), ExpectedRevision::Any).await.expect("a definite answer") {
+        PutAnswer::Stored(revision) => revision,
+        PutAnswer::Conflict(found) => panic!("{found:?}"),
     }
 }
 
@@ -68,24 +68,27 @@ fn seat(handle: &str, by: &str, revision: u64) -> Row<SeatPause> {
 
 async fn paused<S: Store>(pauses: &SeatPauses<S>, handle: &str, by: &str) -> u64 {
     match pauses.create(&pause(handle, by)).await.expect("a definite answer") {
-        Create::Created(revision) => revision,
-        Create::Exists(seat) => panic!("{handle} is paused by {}", seat.record.by),
+        CreateAnswer::Created(revision) => revision,
+        CreateAnswer::Exists(seat) => panic!("{handle} is paused by {}", seat.record.by),
     }
 }
 
 async fn resumed<S: Store>(pauses: &SeatPauses<S>, handle: &str, revision: u64) {
     let resumed = pauses.resume(handle, revision).await.expect("a definite answer");
-    assert!(matches!(resumed, Change::Applied(_)), "{handle}: {resumed:?}");
+    assert!(matches!(resumed, ChangeAnswer::Applied(_)), "{handle}: {resumed:?}");
 }
 
 async fn news<S: Store, B: Bucket>(
     t: &Fixture<S>,
-    follow: &mut Watcher<B, Row<SeatPause>>,
+    follow: &mut RecordWatcher<B, Row<SeatPause>>,
 ) -> WatchEvent<Row<SeatPause>> {
     t.env.within(t.env.now() + PATIENCE, follow.next()).await.expect("a follow is never silent")
 }
 
-async fn all<S: Store, B: Bucket>(t: &Fixture<S>, follow: &mut Watcher<B, Row<SeatPause>>) -> Vec<Row<SeatPause>> {
+async fn all<S: Store, B: Bucket>(
+    t: &Fixture<S>,
+    follow: &mut RecordWatcher<B, Row<SeatPause>>,
+) -> Vec<Row<SeatPause>> {
     match news(t, follow).await {
         WatchEvent::Snapshot { entries, .. } => {
             assert!(entries.iter().all(|(at, seat)| *at == key(&seat.record.handle)));
@@ -96,7 +99,10 @@ async fn all<S: Store, B: Bucket>(t: &Fixture<S>, follow: &mut Watcher<B, Row<Se
 }
 
 /// Waits for a snapshot after an undecodable row was corrected. A stale replica may still return the broken row.
-async fn again<S: Store, B: Bucket>(t: &Fixture<S>, follow: &mut Watcher<B, Row<SeatPause>>) -> Vec<Row<SeatPause>> {
+async fn again<S: Store, B: Bucket>(
+    t: &Fixture<S>,
+    follow: &mut RecordWatcher<B, Row<SeatPause>>,
+) -> Vec<Row<SeatPause>> {
     loop {
         match news(t, follow).await {
             WatchEvent::Snapshot { entries, .. } => return entries.into_iter().map(|(_, seat)| seat).collect(),
@@ -106,7 +112,7 @@ async fn again<S: Store, B: Bucket>(t: &Fixture<S>, follow: &mut Watcher<B, Row<
     }
 }
 
-async fn ended<S: Store, B: Bucket>(t: &Fixture<S>, follow: &mut Watcher<B, Row<SeatPause>>) -> Unknown {
+async fn ended<S: Store, B: Bucket>(t: &Fixture<S>, follow: &mut RecordWatcher<B, Row<SeatPause>>) -> Unknown {
     match news(t, follow).await {
         WatchEvent::Interrupted(unknown) => unknown,
         other => panic!("{other:?}"),
@@ -126,7 +132,7 @@ pub async fn a_pause_is_created_once<S: Store>(t: Fixture<S>) {
     let revision = paused(&p, "alpha", "ada").await;
     assert_eq!(p.get("alpha").await.unwrap(), Some(seat("alpha", "ada", revision)));
     let told = p.create(&pause("alpha", "bob")).await.unwrap();
-    assert_eq!(told, Create::Exists(seat("alpha", "ada", revision)));
+    assert_eq!(told, CreateAnswer::Exists(seat("alpha", "ada", revision)));
     let other = paused(&p, "beta", "bob").await;
     t.lists([seat("alpha", "ada", revision), seat("beta", "bob", other)], || async { p.list().await.unwrap() }).await;
 }
@@ -143,7 +149,7 @@ pub async fn a_resume_lifts_the_pause_that_was_seen<S: Store>(t: Fixture<S>) {
     assert!(second > first);
     for stale in [0, first] {
         let told = p.resume("alpha", stale).await.unwrap();
-        assert_eq!(told, Change::Conflict(seat("alpha", "bob", second)), "at {stale}");
+        assert_eq!(told, ChangeAnswer::Conflict(seat("alpha", "bob", second)), "at {stale}");
         assert_eq!(p.get("alpha").await.unwrap(), Some(seat("alpha", "bob", second)));
     }
     resumed(&p, "alpha", second).await;
@@ -152,17 +158,17 @@ pub async fn a_resume_lifts_the_pause_that_was_seen<S: Store>(t: Fixture<S>) {
 /// A seat that was never paused, is already resumed, or whose marker was swept cannot be resumed.
 pub async fn a_resume_of_nothing_says_so<S: Store>(t: Fixture<S>) {
     let p = pauses(&t).await;
-    assert_eq!(p.resume("alpha", 0).await.unwrap(), Change::Absent);
+    assert_eq!(p.resume("alpha", 0).await.unwrap(), ChangeAnswer::Absent);
     assert_eq!(bucket(&t).await.get(&key("alpha")).await.unwrap(), None, "nothing was written");
     let first = paused(&p, "alpha", "ada").await;
     resumed(&p, "alpha", first).await;
-    assert_eq!(p.resume("alpha", first).await.unwrap(), Change::Absent);
+    assert_eq!(p.resume("alpha", first).await.unwrap(), ChangeAnswer::Absent);
     let marker = bucket(&t).await.get(&key("alpha")).await.unwrap().expect("a marker");
     assert_eq!(bucket(&t).await.purge(&key("alpha"), marker.revision).await.unwrap(), 1);
     for revision in [first, marker.revision] {
-        assert_eq!(p.resume("alpha", revision).await.unwrap(), Change::Absent, "at {revision}");
+        assert_eq!(p.resume("alpha", revision).await.unwrap(), ChangeAnswer::Absent, "at {revision}");
     }
-    assert_eq!(p.resume("never", first).await.unwrap(), Change::Absent);
+    assert_eq!(p.resume("never", first).await.unwrap(), ChangeAnswer::Absent);
     t.lists([], || async { p.list().await.unwrap() }).await;
     paused(&p, "alpha", "bob").await;
 }
@@ -177,15 +183,23 @@ pub async fn of_many_at_once_one_pauses_and_one_resumes<S: Store>(t: Fixture<S>)
         let mut won = Vec::new();
         for (record, told) in records.iter().zip(told) {
             match told.expect("a definite answer") {
-                Create::Created(revision) => won.push((record, revision)),
-                Create::Exists(seat) => assert_eq!(seat, stands, "round {round}"),
+                CreateAnswer::Created(revision) => won.push((record, revision)),
+                CreateAnswer::Exists(seat) => assert_eq!(seat, stands, "round {round}"),
             }
         }
         assert_eq!(won, [(&stands.record, stands.revision)], "round {round}");
         let told = join_all((0..16).map(|_| p.resume("alpha", stands.revision))).await;
-        let told: Vec<Change<SeatPause>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-        assert_eq!(told.iter().filter(|told| matches!(told, Change::Applied(_))).count(), 1, "round {round}: {told:?}");
-        assert!(told.iter().all(|told| matches!(told, Change::Applied(_) | Change::Absent)), "round {round}: {told:?}");
+        let told: Vec<ChangeAnswer<SeatPause>> =
+            told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        assert_eq!(
+            told.iter().filter(|told| matches!(told, ChangeAnswer::Applied(_))).count(),
+            1,
+            "round {round}: {told:?}"
+        );
+        assert!(
+            told.iter().all(|told| matches!(told, ChangeAnswer::Applied(_) | ChangeAnswer::Absent)),
+            "round {round}: {told:?}"
+        );
     }
 }
 
@@ -193,7 +207,7 @@ pub async fn of_many_at_once_one_pauses_and_one_resumes<S: Store>(t: Fixture<S>)
 pub async fn handles_are_kept_to_the_byte_or_refused<S: Store>(t: Fixture<S>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let count = asked.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |_| {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |_| {
         count.fetch_add(1, Ordering::Relaxed);
         Fault::None
     });
@@ -294,7 +308,7 @@ pub async fn a_follow_begins_with_every_pause_and_misses_no_change<S: Store>(t: 
     assert_eq!(news(&t, &mut follow).await, WatchEvent::Changed(key("alpha"), None));
     let again = paused(&p, "alpha", "bob").await;
     assert_eq!(news(&t, &mut follow).await, WatchEvent::Changed(key("alpha"), Some(seat("alpha", "bob", again))));
-    assert_eq!(p.resume("alpha", alpha).await.unwrap(), Change::Conflict(seat("alpha", "bob", again)));
+    assert_eq!(p.resume("alpha", alpha).await.unwrap(), ChangeAnswer::Conflict(seat("alpha", "bob", again)));
     // This watcher was not polled meanwhile. It gets the newest state of each seat.
     let mut told = std::collections::BTreeMap::new();
     while told.len() < 2 || told[&key("alpha")] != Some(again) {
@@ -387,7 +401,7 @@ pub async fn without_an_answer_nothing_is_said_of_a_pause<S: Store>(t: Fixture<S
     let p = pauses(&t).await;
     let alpha = paused(&p, "alpha", "ada").await;
     for (fault, landed) in [(Fault::DropRequest, false), (Fault::DropReply, true)] {
-        let store = Faulty::new(t.store.clone(), t.env.clone(), move |_| fault);
+        let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |_| fault);
         let f = SeatPauses::open(&store, &t.settings()).await.expect("opening never fails");
         let landing = |error: Error| error.unknown().expect("unknown").landing;
         assert_eq!(landing(f.create(&pause("beta", "bob")).await.unwrap_err()), Landing::InFlight);
@@ -404,8 +418,8 @@ pub async fn without_an_answer_nothing_is_said_of_a_pause<S: Store>(t: Fixture<S
     assert_eq!(p.dispatch("").await.or_safe_default().unwrap_err().what, "handle");
     let beta = p.get("beta").await.unwrap().expect("it landed");
     let told = p.create(&pause("beta", "bob")).await.unwrap();
-    assert_eq!(told, Create::Exists(beta), "asked again, it is told its own");
-    assert_eq!(p.resume("alpha", alpha).await.unwrap(), Change::Absent, "and this that it is done");
+    assert_eq!(told, CreateAnswer::Exists(beta), "asked again, it is told its own");
+    assert_eq!(p.resume("alpha", alpha).await.unwrap(), ChangeAnswer::Absent, "and this that it is done");
 }
 
 /// A stale replica returns an earlier pause. The reply is rejected, and the read is repeated.
@@ -413,8 +427,8 @@ pub async fn the_past_resumes_nothing<S: Store>(t: Fixture<S>) {
     let p = pauses(&t).await;
     let behind = Arc::new(AtomicUsize::new(0));
     let left = behind.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |call: &Call<'_>| {
-        let stale = call.verb == Verb::Read
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call: &BucketCall<'_>| {
+        let stale = call.verb == BucketVerb::Read
             && left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
@@ -426,10 +440,10 @@ pub async fn the_past_resumes_nothing<S: Store>(t: Fixture<S>) {
     assert_eq!(f.get("alpha").await.unwrap(), Some(seat("alpha", "bob", second)));
     for reads in 1..4 {
         behind.store(reads, Ordering::Relaxed);
-        assert_eq!(f.resume("alpha", first).await.unwrap(), Change::Conflict(seat("alpha", "bob", second)));
+        assert_eq!(f.resume("alpha", first).await.unwrap(), ChangeAnswer::Conflict(seat("alpha", "bob", second)));
         behind.store(reads, Ordering::Relaxed);
         let told = f.create(&pause("alpha", "cyd")).await.unwrap();
-        assert_eq!(told, Create::Exists(seat("alpha", "bob", second)));
+        assert_eq!(told, CreateAnswer::Exists(seat("alpha", "bob", second)));
     }
     behind.store(usize::MAX, Ordering::Relaxed);
     assert_eq!(f.get("alpha").await.unwrap(), Some(seat("alpha", "bob", second)));

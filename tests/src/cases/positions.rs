@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 
 use coordproto::answer::Unknown;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::record::position::{
-    Admission, Backup, Eviction, Floor, Hold, Maintenance, MaintenanceAck, NodePosition,
+    BackupCoverage, LogHold, LogMaintenance, MaintenanceAck, NodeEviction, NodePosition, PublishAdmission, TrimFloor,
 };
 use coordproto::record::seat_pause::SeatPause;
 use coordproto::slot::POSITIONS;
 use engine::slots::pauses::SeatPauses;
 use engine::slots::positions::Positions;
-use engine::slots::table::{Change, Create, Row};
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::slots::table::{ChangeAnswer, CreateAnswer, Row};
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, Store};
 use futures_util::future::{join, join_all};
 use jiff::Timestamp;
@@ -43,16 +43,16 @@ fn node(node: &str, applied: u64) -> NodePosition {
     NodePosition { node: node.into(), domain: "work".into(), applied, at: at() }
 }
 
-fn hold(id: &str, from: u64) -> Hold {
-    Hold { id: id.into(), by: "a backup".into(), pins: sequences(from), at: at() }
+fn hold(id: &str, from: u64) -> LogHold {
+    LogHold { id: id.into(), by: "a backup".into(), pins: sequences(from), at: at() }
 }
 
-fn backup(owner: &str, backup: &str) -> Backup {
-    Backup { owner: owner.into(), backup: backup.into(), covers: sequences(7), at: at() }
+fn backup(owner: &str, backup: &str) -> BackupCoverage {
+    BackupCoverage { owner: owner.into(), backup: backup.into(), covers: sequences(7), at: at() }
 }
 
-fn floor(domain: &str, floor: u64) -> Floor {
-    Floor {
+fn floor(domain: &str, floor: u64) -> TrimFloor {
+    TrimFloor {
         domain: domain.into(),
         floor,
         trim_to: floor,
@@ -62,13 +62,13 @@ fn floor(domain: &str, floor: u64) -> Floor {
     }
 }
 
-fn operation(log: &str, operation: &str) -> Maintenance {
+fn operation(log: &str, operation: &str) -> LogMaintenance {
     let state = json!({"to_bytes": 7});
-    Maintenance { log: log.into(), operation: operation.into(), by: "ada".into(), at: at(), state }
+    LogMaintenance { log: log.into(), operation: operation.into(), by: "ada".into(), at: at(), state }
 }
 
-fn admission(node: &str, incarnation: &str) -> Admission {
-    Admission { node: node.into(), incarnation: incarnation.into(), at: at() }
+fn admission(node: &str, incarnation: &str) -> PublishAdmission {
+    PublishAdmission { node: node.into(), incarnation: incarnation.into(), at: at() }
 }
 
 fn ack(operation: &str, node: &str) -> MaintenanceAck {
@@ -79,16 +79,16 @@ fn row<R>(record: R, revision: u64) -> Row<R> {
     Row { record, revision }
 }
 
-fn changed<R: std::fmt::Debug>(told: Change<R>) -> u64 {
+fn changed<R: std::fmt::Debug>(told: ChangeAnswer<R>) -> u64 {
     match told {
-        Change::Applied(revision) => revision,
+        ChangeAnswer::Applied(revision) => revision,
         other => panic!("{other:?}"),
     }
 }
 
-fn created<R: std::fmt::Debug>(told: Create<R>) -> u64 {
+fn created<R: std::fmt::Debug>(told: CreateAnswer<R>) -> u64 {
     match told {
-        Create::Created(revision) => revision,
+        CreateAnswer::Created(revision) => revision,
         other => panic!("{other:?}"),
     }
 }
@@ -106,7 +106,7 @@ async fn one_of_each<S: Store>(p: &Positions<S>) {
 type Listed = Result<Vec<String>, Unknown>;
 
 async fn listed<S: Store>(p: &Positions<S>) -> [Listed; 7] {
-    fn keys<R: Keyed>(rows: Result<Vec<Row<R>>, Unknown>) -> Listed {
+    fn keys<R: KeyedRecord>(rows: Result<Vec<Row<R>>, Unknown>) -> Listed {
         Ok(rows?.iter().map(|row| row.record.key().expect("it stands").as_str().to_owned()).collect())
     }
     [
@@ -128,7 +128,7 @@ pub async fn a_listing_of_positions_is_of_one_class<S: Store>(t: Fixture<S>) {
     one_of_each(&p).await;
     let why = "it mails the wrong people".to_owned();
     let pause = SeatPause { handle: "alpha".into(), by: "ada".into(), why, at: at(), turn_stopped: false };
-    assert!(matches!(pauses.create(&pause).await.unwrap(), Create::Created(_)));
+    assert!(matches!(pauses.create(&pause).await.unwrap(), CreateAnswer::Created(_)));
     assert_eq!(listed(&p).await, KEYS.map(|key| Ok(vec![key.to_owned()])));
     assert_eq!(pauses.list().await.unwrap().len(), 1);
     assert_eq!(bucket(&t, &POSITIONS).await.age(), None, "none of them ever expires");
@@ -142,7 +142,7 @@ pub async fn a_node_stands_where_it_recorded<S: Store>(t: Fixture<S>) {
     let second = changed(p.upsert(&node("n1", u64::MAX), first).await.unwrap());
     for revision in [0, first] {
         let told = p.upsert(&node("n1", 5), revision).await.unwrap();
-        assert_eq!(told, Change::Conflict(row(node("n1", u64::MAX), second)));
+        assert_eq!(told, ChangeAnswer::Conflict(row(node("n1", u64::MAX), second)));
     }
     assert_eq!(p.get(("n1", "work")).await.unwrap(), Some(row(node("n1", u64::MAX), second)));
     let other = NodePosition { domain: "memory".into(), ..node("n1", 1) };
@@ -151,26 +151,26 @@ pub async fn a_node_stands_where_it_recorded<S: Store>(t: Fixture<S>) {
     let want = [row(node("n0", 2), two_at), row(other, other_at), row(node("n1", u64::MAX), second)];
     // Sorted by node and domain.
     t.lists(want, || async { p.list().await.unwrap() }).await;
-    assert_eq!(p.upsert(&node("n9", 1), first).await.unwrap(), Change::Absent);
+    assert_eq!(p.upsert(&node("n9", 1), first).await.unwrap(), ChangeAnswer::Absent);
 }
 
 /// A hold lasts until it is released at its current revision.
 pub async fn a_hold_stands_until_it_is_released<S: Store>(t: Fixture<S>) {
     let (p, b) = (positions(&t, &t.store).await.holds, bucket(&t, &POSITIONS).await);
     let first = created(p.create(&hold("h1", 4)).await.unwrap());
-    assert_eq!(p.create(&hold("h1", 5)).await.unwrap(), Create::Exists(row(hold("h1", 4), first)));
+    assert_eq!(p.create(&hold("h1", 5)).await.unwrap(), CreateAnswer::Exists(row(hold("h1", 4), first)));
     let second = changed(p.update(&hold("h1", 6), first).await.unwrap());
     let stands_now = row(hold("h1", 6), second);
     for revision in [0, first] {
-        assert_eq!(p.update(&hold("h1", 7), revision).await.unwrap(), Change::Conflict(stands_now.clone()));
-        assert_eq!(p.delete("h1", revision).await.unwrap(), Change::Conflict(stands_now.clone()));
+        assert_eq!(p.update(&hold("h1", 7), revision).await.unwrap(), ChangeAnswer::Conflict(stands_now.clone()));
+        assert_eq!(p.delete("h1", revision).await.unwrap(), ChangeAnswer::Conflict(stands_now.clone()));
     }
     t.lists([stands_now], || async { p.list().await.unwrap() }).await;
-    assert!(matches!(p.delete("h1", second).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(p.delete("h1", second).await.unwrap(), ChangeAnswer::Applied(_)));
     assert!(matches!(stands(&b, "hold.h1").await, Some((_, None))), "a marker");
     for revision in [0, second] {
-        assert_eq!(p.delete("h1", revision).await.unwrap(), Change::Absent);
-        assert_eq!(p.update(&hold("h1", 7), revision).await.unwrap(), Change::Absent);
+        assert_eq!(p.delete("h1", revision).await.unwrap(), ChangeAnswer::Absent);
+        assert_eq!(p.update(&hold("h1", 7), revision).await.unwrap(), ChangeAnswer::Absent);
     }
     t.lists([], || async { p.list().await.unwrap() }).await;
     created(p.create(&hold("h1", 8)).await.unwrap());
@@ -182,7 +182,7 @@ pub async fn of_each_owner_one_backup_stands<S: Store>(t: Fixture<S>) {
     let first = changed(p.upsert(&backup("ops", "b1"), 0).await.unwrap());
     let second = changed(p.upsert(&backup("ops", "b2"), first).await.unwrap());
     let told = p.upsert(&backup("ops", "late"), first).await.unwrap();
-    assert_eq!(told, Change::Conflict(row(backup("ops", "b2"), second)));
+    assert_eq!(told, ChangeAnswer::Conflict(row(backup("ops", "b2"), second)));
     let other = changed(p.upsert(&backup("n1", "b9"), 0).await.unwrap());
     t.lists([row(backup("n1", "b9"), other), row(backup("ops", "b2"), second)], || async { p.list().await.unwrap() })
         .await;
@@ -190,11 +190,11 @@ pub async fn of_each_owner_one_backup_stands<S: Store>(t: Fixture<S>) {
 
 /// A floor is never below the trim position, and a blocked trim names what blocks it. Writes and reads check this.
 pub async fn a_floor_does_not_contradict_itself<S: Store>(t: Fixture<S>) {
-    let (counting, b) = (Counting::new(t.store.clone()), bucket(&t, &POSITIONS).await);
+    let (counting, b) = (CountingStore::new(t.store.clone()), bucket(&t, &POSITIONS).await);
     let p = positions(&t, &counting).await.floors;
     counting.take();
-    let above = Floor { trim_to: 5, ..floor("work", 4) };
-    let unnamed = Floor { trim_to: 0, blocked_by: None, ..floor("work", 4) };
+    let above = TrimFloor { trim_to: 5, ..floor("work", 4) };
+    let unnamed = TrimFloor { trim_to: 0, blocked_by: None, ..floor("work", 4) };
     for revision in [0, 1] {
         assert_eq!(refused(p.upsert(&above, revision).await), "trim_to");
         assert_eq!(refused(p.upsert(&unnamed, revision).await), "blocked_by");
@@ -202,9 +202,9 @@ pub async fn a_floor_does_not_contradict_itself<S: Store>(t: Fixture<S>) {
     unasked(&counting);
     let mut revision = 0;
     for good in [
-        Floor { trim_to: 0, ..floor("work", 4) },
-        Floor { terms: BTreeMap::new(), ..unnamed.clone() },
-        Floor { blocked_by: None, ..floor("work", 4) },
+        TrimFloor { trim_to: 0, ..floor("work", 4) },
+        TrimFloor { terms: BTreeMap::new(), ..unnamed.clone() },
+        TrimFloor { blocked_by: None, ..floor("work", 4) },
     ] {
         revision = changed(p.upsert(&good, revision).await.unwrap());
         assert_eq!(p.get("work").await.unwrap(), Some(row(good.clone(), revision)));
@@ -224,35 +224,35 @@ pub async fn an_operation_is_open_until_it_is_closed<S: Store>(t: Fixture<S>) {
     let p = positions(&t, &t.store).await.maintenance;
     let first = created(p.create(&operation("work", "o1")).await.unwrap());
     let holder = row(operation("work", "o1"), first);
-    assert_eq!(p.create(&operation("work", "o2")).await.unwrap(), Create::Exists(holder.clone()));
+    assert_eq!(p.create(&operation("work", "o2")).await.unwrap(), CreateAnswer::Exists(holder.clone()));
     assert_eq!(p.get("work").await.unwrap(), Some(holder));
     created(p.create(&operation("memory", "o2")).await.unwrap());
-    let on = Maintenance { state: json!({"sealed": true}), ..operation("work", "o1") };
+    let on = LogMaintenance { state: json!({"sealed": true}), ..operation("work", "o1") };
     let second = changed(p.update(&on, first).await.unwrap());
     for revision in [0, first] {
-        assert_eq!(p.update(&on, revision).await.unwrap(), Change::Conflict(row(on.clone(), second)));
-        assert_eq!(p.delete("work", revision).await.unwrap(), Change::Conflict(row(on.clone(), second)));
+        assert_eq!(p.update(&on, revision).await.unwrap(), ChangeAnswer::Conflict(row(on.clone(), second)));
+        assert_eq!(p.delete("work", revision).await.unwrap(), ChangeAnswer::Conflict(row(on.clone(), second)));
     }
-    assert!(matches!(p.delete("work", second).await.unwrap(), Change::Applied(_)));
-    assert_eq!(p.delete("work", second).await.unwrap(), Change::Absent);
-    assert_eq!(p.update(&on, second).await.unwrap(), Change::Absent);
+    assert!(matches!(p.delete("work", second).await.unwrap(), ChangeAnswer::Applied(_)));
+    assert_eq!(p.delete("work", second).await.unwrap(), ChangeAnswer::Absent);
+    assert_eq!(p.update(&on, second).await.unwrap(), ChangeAnswer::Absent);
     assert_eq!(p.get("work").await.unwrap(), None);
     let again = created(p.create(&operation("work", "o3")).await.unwrap());
-    assert_eq!(p.delete("work", second).await.unwrap(), Change::Conflict(row(operation("work", "o3"), again)));
+    assert_eq!(p.delete("work", second).await.unwrap(), ChangeAnswer::Conflict(row(operation("work", "o3"), again)));
 }
 
 /// Of many concurrent opens one succeeds. Of many concurrent updates and closes one succeeds too.
 pub async fn of_many_at_one_operation_one_is_heard<S: Store>(t: Fixture<S>) {
     let p = positions(&t, &t.store).await.maintenance;
     for round in 0..10 {
-        let asked: Vec<Maintenance> = (0..8).map(|i| operation("work", &format!("o{i}"))).collect();
+        let asked: Vec<LogMaintenance> = (0..8).map(|i| operation("work", &format!("o{i}"))).collect();
         let told = join_all(asked.iter().map(|asked| p.create(asked))).await;
         let open = p.get("work").await.unwrap().expect("one is open");
         let mut won = Vec::new();
         for (asked, told) in asked.iter().zip(told) {
             match told.expect("a definite answer") {
-                Create::Created(revision) => won.push(row(asked.clone(), revision)),
-                Create::Exists(other) => assert_eq!(other, open, "round {round}"),
+                CreateAnswer::Created(revision) => won.push(row(asked.clone(), revision)),
+                CreateAnswer::Exists(other) => assert_eq!(other, open, "round {round}"),
             }
         }
         assert_eq!(won, std::slice::from_ref(&open), "round {round}");
@@ -265,13 +265,16 @@ pub async fn of_many_at_one_operation_one_is_heard<S: Store>(t: Fixture<S>) {
             let (closes, updates) = join(closes, updates).await;
             (updates, closes)
         };
-        let updated = updates.into_iter().filter(|told| matches!(told, Ok(Change::Applied(_)))).count();
-        let closed = closes.into_iter().filter(|told| matches!(told, Ok(Change::Applied(_)))).count();
+        let updated = updates.into_iter().filter(|told| matches!(told, Ok(ChangeAnswer::Applied(_)))).count();
+        let closed = closes.into_iter().filter(|told| matches!(told, Ok(ChangeAnswer::Applied(_)))).count();
         assert_eq!(updated + closed, 1, "round {round}: {updated} updates and {closed} closes");
         let left = p.get("work").await.unwrap();
         assert_eq!(left.is_some(), updated == 1, "round {round}");
         if let Some(left) = left {
-            assert!(matches!(p.delete("work", left.revision).await.unwrap(), Change::Applied(_)), "round {round}");
+            assert!(
+                matches!(p.delete("work", left.revision).await.unwrap(), ChangeAnswer::Applied(_)),
+                "round {round}"
+            );
         }
     }
 }
@@ -279,22 +282,22 @@ pub async fn of_many_at_one_operation_one_is_heard<S: Store>(t: Fixture<S>) {
 /// A node has one admission, that of its newest run. Only that run can remove it.
 pub async fn an_admission_is_forgotten_by_its_own_run<S: Store>(t: Fixture<S>) {
     let (p, b) = (positions(&t, &t.store).await.admitted, bucket(&t, &POSITIONS).await);
-    assert_eq!(p.forget("n1", "r1").await.unwrap(), Change::Absent);
+    assert_eq!(p.forget("n1", "r1").await.unwrap(), ChangeAnswer::Absent);
     p.admit(&admission("n1", "r1")).await.unwrap();
     let (first, _) = stands(&b, "admitted.n1").await.expect("admitted");
-    p.admit(&Admission { at: Timestamp::UNIX_EPOCH, ..admission("n1", "r1") }).await.unwrap();
+    p.admit(&PublishAdmission { at: Timestamp::UNIX_EPOCH, ..admission("n1", "r1") }).await.unwrap();
     // Admitting the same run again changes nothing.
     t.lists([row(admission("n1", "r1"), first)], || async { p.list().await.unwrap() }).await;
     p.admit(&admission("n1", "r2")).await.unwrap();
     let (second, _) = stands(&b, "admitted.n1").await.expect("admitted");
     let newest = row(admission("n1", "r2"), second);
     for other in ["r1", ""] {
-        assert_eq!(p.forget("n1", other).await.unwrap(), Change::Conflict(newest.clone()), "{other:?}");
+        assert_eq!(p.forget("n1", other).await.unwrap(), ChangeAnswer::Conflict(newest.clone()), "{other:?}");
     }
-    assert_eq!(p.forget("n2", "r2").await.unwrap(), Change::Absent);
+    assert_eq!(p.forget("n2", "r2").await.unwrap(), ChangeAnswer::Absent);
     t.lists([newest], || async { p.list().await.unwrap() }).await;
-    assert!(matches!(p.forget("n1", "r2").await.unwrap(), Change::Applied(_)));
-    assert_eq!(p.forget("n1", "r2").await.unwrap(), Change::Absent);
+    assert!(matches!(p.forget("n1", "r2").await.unwrap(), ChangeAnswer::Applied(_)));
+    assert_eq!(p.forget("n1", "r2").await.unwrap(), ChangeAnswer::Absent);
     assert!(matches!(stands(&b, "admitted.n1").await, Some((_, None))), "a marker");
     t.lists([], || async { p.list().await.unwrap() }).await;
 }
@@ -302,27 +305,27 @@ pub async fn an_admission_is_forgotten_by_its_own_run<S: Store>(t: Fixture<S>) {
 /// A run that was removed and admitted again can be removed again. A stale replica with the first admission does not
 /// prevent it.
 pub async fn a_run_that_was_admitted_anew_is_forgotten<S: Store>(t: Fixture<S>) {
-    let store = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let p = positions(&t, &store).await.admitted;
     let mut newest = None;
     for _ in 0..2 {
         if newest.is_some() {
             assert!(matches!(
                 positions(&t, &t.store).await.admitted.forget("n1", "r1").await.unwrap(),
-                Change::Applied(_)
+                ChangeAnswer::Applied(_)
             ));
         }
         p.admit(&admission("n1", "r1")).await.unwrap();
-        let Change::Conflict(stands) = p.forget("n1", "r2").await.unwrap() else { panic!("r1 is admitted") };
+        let ChangeAnswer::Conflict(stands) = p.forget("n1", "r2").await.unwrap() else { panic!("r1 is admitted") };
         assert!(newest.is_none_or(|first| first < stands.revision), "admitted anew");
         newest = Some(stands.revision);
     }
     let mut reads = 0;
     store.choose(move |call| {
-        reads += u32::from(call.verb == Verb::Read);
-        if call.verb == Verb::Read && reads == 1 { Fault::Stale } else { Fault::None }
+        reads += u32::from(call.verb == BucketVerb::Read);
+        if call.verb == BucketVerb::Read && reads == 1 { Fault::Stale } else { Fault::None }
     });
-    assert!(matches!(p.forget("n1", "r1").await.unwrap(), Change::Applied(_)));
+    assert!(matches!(p.forget("n1", "r1").await.unwrap(), ChangeAnswer::Applied(_)));
     t.lists([], || async { p.list().await.unwrap() }).await;
 }
 
@@ -330,18 +333,25 @@ pub async fn a_run_that_was_admitted_anew_is_forgotten<S: Store>(t: Fixture<S>) 
 pub async fn of_many_runs_one_is_admitted_and_forgotten_once<S: Store>(t: Fixture<S>) {
     let p = positions(&t, &t.store).await.admitted;
     for round in 0..5 {
-        let runs: Vec<Admission> = (0..8).map(|i| admission("n1", &format!("r{i}"))).collect();
+        let runs: Vec<PublishAdmission> = (0..8).map(|i| admission("n1", &format!("r{i}"))).collect();
         for told in join_all(runs.iter().map(|run| p.admit(run))).await {
             told.expect("a definite answer");
         }
-        let Change::Conflict(admitted) = p.forget("n1", "nobody").await.unwrap() else { panic!("one is admitted") };
+        let ChangeAnswer::Conflict(admitted) = p.forget("n1", "nobody").await.unwrap() else {
+            panic!("one is admitted")
+        };
         assert!(runs.contains(&admitted.record), "round {round}: {admitted:?}");
         t.lists(vec![admitted.clone()], || async { p.list().await.unwrap() }).await;
         let run = &admitted.record.incarnation;
         let told = join_all((0..8).map(|_| p.forget("n1", run))).await;
-        let told: Vec<Change<Admission>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-        assert_eq!(told.iter().filter(|told| matches!(told, Change::Applied(_))).count(), 1, "round {round}: {told:?}");
-        assert!(!told.iter().any(|told| matches!(told, Change::Conflict(_))), "round {round}: {told:?}");
+        let told: Vec<ChangeAnswer<PublishAdmission>> =
+            told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        assert_eq!(
+            told.iter().filter(|told| matches!(told, ChangeAnswer::Applied(_))).count(),
+            1,
+            "round {round}: {told:?}"
+        );
+        assert!(!told.iter().any(|told| matches!(told, ChangeAnswer::Conflict(_))), "round {round}: {told:?}");
     }
 }
 
@@ -350,13 +360,13 @@ pub async fn an_acknowledgement_is_for_one_operation<S: Store>(t: Fixture<S>) {
     let p = positions(&t, &t.store).await.acks;
     let first = created(p.create(&ack("o1", "n1")).await.unwrap());
     let told = p.create(&MaintenanceAck { at: Timestamp::UNIX_EPOCH, ..ack("o1", "n1") }).await.unwrap();
-    assert_eq!(told, Create::Exists(row(ack("o1", "n1"), first)), "the first stays");
+    assert_eq!(told, CreateAnswer::Exists(row(ack("o1", "n1"), first)), "the first stays");
     let second = created(p.create(&ack("o2", "n1")).await.unwrap());
     let want = [row(ack("o1", "n1"), first), row(ack("o2", "n1"), second)];
     assert_eq!(p.list().await.unwrap(), want, "neither takes the other's place");
-    assert_eq!(p.delete(("o1", "n1"), 0).await.unwrap(), Change::Conflict(want[0].clone()));
-    assert!(matches!(p.delete(("o1", "n1"), first).await.unwrap(), Change::Applied(_)));
-    assert_eq!(p.delete(("o1", "n1"), first).await.unwrap(), Change::Absent);
+    assert_eq!(p.delete(("o1", "n1"), 0).await.unwrap(), ChangeAnswer::Conflict(want[0].clone()));
+    assert!(matches!(p.delete(("o1", "n1"), first).await.unwrap(), ChangeAnswer::Applied(_)));
+    assert_eq!(p.delete(("o1", "n1"), first).await.unwrap(), ChangeAnswer::Absent);
     t.lists(want[1..].to_vec(), || async { p.list().await.unwrap() }).await;
 }
 
@@ -401,7 +411,7 @@ pub async fn a_position_that_cannot_be_read_fails_its_class<S: Store>(t: Fixture
 
 /// An empty or oversized name is refused before any request is sent.
 pub async fn a_position_without_a_name_is_refused<S: Store>(t: Fixture<S>) {
-    let counting = Counting::new(t.store.clone());
+    let counting = CountingStore::new(t.store.clone());
     let p = positions(&t, &counting).await;
     counting.take();
     let long = "a".repeat(2000);
@@ -481,7 +491,7 @@ pub async fn without_an_answer_nothing_is_said_of_a_position<S: Store>(t: Fixtur
         let (held, _) = stands(&b, "hold.h1").await.expect("held");
         may_land(f.holds.update(&hold("h1", 9), held).await);
         let (open, _) = stands(&b, "maintenance.work").await.expect("open");
-        let unwritten = positions(&t, &failing_at(&t, Verb::Put, fault)).await;
+        let unwritten = positions(&t, &failing_at(&t, BucketVerb::Put, fault)).await;
         may_land(unwritten.maintenance.delete("work", open).await);
         assert_eq!(p.maintenance.get("work").await.unwrap().is_none(), landed);
         let want = hold("h1", if landed { 9 } else { 4 });
@@ -499,11 +509,11 @@ pub async fn without_an_answer_nothing_is_said_of_a_position<S: Store>(t: Fixtur
 pub async fn removed_row_leaves_a_marker_and_can_be_created_again<S: Store>(t: Fixture<S>) {
     let (p, b) = (positions(&t, &t.store).await.holds, bucket(&t, &POSITIONS).await);
     let first = created(p.create(&hold("h1", 4)).await.unwrap());
-    assert!(matches!(p.delete("h1", first).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(p.delete("h1", first).await.unwrap(), ChangeAnswer::Applied(_)));
     assert!(matches!(stands(&b, "hold.h1").await, Some((_, None))), "a marker");
     t.lists([], || async { p.list().await.unwrap() }).await;
     for revision in [0, first] {
-        assert_eq!(p.delete("h1", revision).await.unwrap(), Change::Absent, "at {revision}");
+        assert_eq!(p.delete("h1", revision).await.unwrap(), ChangeAnswer::Absent, "at {revision}");
     }
     created(p.create(&hold("h1", 5)).await.unwrap());
 }
@@ -512,20 +522,20 @@ pub async fn removed_row_leaves_a_marker_and_can_be_created_again<S: Store>(t: F
 pub async fn eviction_stands_until_the_node_is_readmitted<S: Store>(t: Fixture<S>) {
     let p = positions(&t, &t.store).await;
     let eviction =
-        |by: &str, reason: &str| Eviction { node: "n1".into(), by: by.into(), reason: reason.into(), at: at() };
+        |by: &str, reason: &str| NodeEviction { node: "n1".into(), by: by.into(), reason: reason.into(), at: at() };
     let first = eviction("ada", "its disk is gone");
     let revision = created(p.evictions.create(&first).await.unwrap());
     assert_eq!(
         p.evictions.create(&eviction("bob", "late")).await.unwrap(),
-        Create::Exists(row(first.clone(), revision))
+        CreateAnswer::Exists(row(first.clone(), revision))
     );
     assert_eq!(p.evictions.get("n1").await.unwrap(), Some(row(first.clone(), revision)));
     t.lists([row(first.clone(), revision)], || async { p.evictions.list().await.unwrap() }).await;
     for (by, reason) in [("", "its disk is gone"), ("ada", "")] {
         refused(p.evictions.create(&eviction(by, reason)).await);
     }
-    assert_eq!(p.evictions.delete("n1", revision - 1).await.unwrap(), Change::Conflict(row(first, revision)));
-    assert!(matches!(p.evictions.delete("n1", revision).await.unwrap(), Change::Applied(_)));
-    assert_eq!(p.evictions.delete("n1", revision).await.unwrap(), Change::Absent);
+    assert_eq!(p.evictions.delete("n1", revision - 1).await.unwrap(), ChangeAnswer::Conflict(row(first, revision)));
+    assert!(matches!(p.evictions.delete("n1", revision).await.unwrap(), ChangeAnswer::Applied(_)));
+    assert_eq!(p.evictions.delete("n1", revision).await.unwrap(), ChangeAnswer::Absent);
     assert_eq!(p.evictions.get("n1").await.unwrap(), None);
 }

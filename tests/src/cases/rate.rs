@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use coordproto::answer::Landing;
 use coordproto::record::rate;
-use coordproto::slot::{RATE, Retention};
+use coordproto::slot::{RATE, RetentionSettings};
 use engine::safe_default::OrSafeDefault;
-use engine::slots::Settings;
+use engine::slots::BucketSettings;
 use engine::slots::rate::{Permit, RateValve};
-use engine::store::counting::{Calls, Counting};
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, Store};
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -29,8 +29,8 @@ async fn valve<S: Store>(t: &Fixture<S>) -> RateValve<S> {
 }
 
 async fn valve_on<S: Store, T: Store>(t: &Fixture<S>, store: &T, rate_window: Duration) -> RateValve<T> {
-    let retention = Retention { rate_window, ..Retention::default() };
-    let settings = Settings { retention, ..t.settings() };
+    let retention = RetentionSettings { rate_window, ..RetentionSettings::default() };
+    let settings = BucketSettings { retention, ..t.settings() };
     RateValve::open(store, &settings).await.expect("the bucket opens")
 }
 
@@ -47,16 +47,16 @@ async fn taken<S: Store>(valve: &RateValve<S>, bucket: &str, limit: u32, now: &s
 
 /// A permit within the limit costs a read and a write. A refusal costs one read.
 pub async fn a_window_lets_through_its_limit<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let v = valve_on(&t, &store, MINUTE).await;
     for _ in 0..3 {
         store.take();
         taken(&v, "alpha", 3, "2026-01-02T03:04:05.1Z", 1).await;
-        t.costs(store.take(), Calls { read: 1, put: 1, ..Calls::default() });
+        t.costs(store.take(), RequestCounts { read: 1, put: 1, ..RequestCounts::default() });
     }
     for now in ["2026-01-02T03:04:05Z", "2026-01-02T03:04:05.999999999Z"] {
         assert_eq!(v.allow("alpha", 3, SECOND, at(now)).await.unwrap(), Permit::Refused, "{now}");
-        t.costs(store.take(), Calls { read: 1, ..Calls::default() });
+        t.costs(store.take(), RequestCounts { read: 1, ..RequestCounts::default() });
     }
     taken(&v, "beta", 3, "2026-01-02T03:04:05.1Z", 3).await;
     taken(&v, "alpha", 4, "2026-01-02T03:04:05.1Z", 1).await;
@@ -105,7 +105,10 @@ pub async fn what_no_valve_can_count_is_refused<S: Store>(t: Fixture<S>) {
     let first = valve_on(&t, &t.store, 10 * SECOND).await;
     let (store, asked) = counted(&t);
     let second = valve_on(&t, &store, SECOND).await;
-    assert_eq!((first.longest_window(), second.longest_window()), (30 * SECOND, 30 * SECOND));
+    assert_eq!(
+        (first.longest_window().await.unwrap(), second.longest_window().await.unwrap()),
+        (30 * SECOND, 30 * SECOND)
+    );
     let now = at("2026-01-02T03:04:05Z");
     let above = 30 * SECOND + Duration::from_nanos(1);
     let long = "a".repeat(5000);
@@ -139,7 +142,7 @@ pub async fn a_valve_without_an_answer_is_closed<S: Store>(t: Fixture<S>) {
         let f = valve_on(&t, &failing(&t, fault), MINUTE).await;
         assert_unknown(f.allow(&name, 1, SECOND, at(now)).await, "allow", Landing::Settled);
         assert_eq!(f.allow(&name, 1, SECOND, at(now)).await.or_safe_default().unwrap(), Permit::Refused);
-        let store = failing_at(&t, Verb::Put, fault);
+        let store = failing_at(&t, BucketVerb::Put, fault);
         let f = valve_on(&t, &store, MINUTE).await;
         assert_unknown(f.allow(&name, 1, SECOND, at(now)).await, "allow", Landing::InFlight);
         let want = if counts { Permit::Refused } else { Permit::Allowed };
@@ -166,9 +169,10 @@ pub async fn an_unreadable_count_is_unknown<S: Store>(t: Fixture<S>) {
 pub async fn the_past_lets_nothing_through<S: Store>(t: Fixture<S>) {
     let behind = Arc::new(AtomicUsize::new(0));
     let left = behind.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |call| {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
         let take = |n: usize| n.checked_sub(1);
-        let stale = call.verb == Verb::Read && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
+        let stale =
+            call.verb == BucketVerb::Read && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });
     let f = valve_on(&t, &store, MINUTE).await;

@@ -3,9 +3,9 @@
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::slot::REBASES;
 use engine::slots::rebases::Rebases;
-use engine::slots::table::{Change, Row};
+use engine::slots::table::{ChangeAnswer, Row};
 use engine::store::Store;
-use engine::store::counting::Counting;
+use engine::store::counting::CountingStore;
 use engine::store::faulty::Fault;
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -32,7 +32,7 @@ fn rebase(seed: &str, at: Timestamp) -> RebaseRecord {
 
 async fn recorded<S: Store>(rebases: &Rebases<S>, seed: &str, nanosecond: i32, version: u64) -> u64 {
     match rebases.upsert(&rebase(seed, at(nanosecond)), version).await.expect("a definite answer") {
-        Change::Applied(version) => version,
+        ChangeAnswer::Applied(version) => version,
         other => panic!("{other:?}"),
     }
 }
@@ -44,7 +44,7 @@ pub async fn a_rebase_is_recorded_once_and_inherited<S: Store>(t: Fixture<S>) {
     let version = recorded(&r, "turn:7", 1, 0).await;
     assert_eq!(r.get("turn:7").await.unwrap(), Some(row("turn:7", 1, version)));
     let told = r.upsert(&rebase("turn:7", at(2)), 0).await.unwrap();
-    assert_eq!(told, Change::Conflict(row("turn:7", 1, version)));
+    assert_eq!(told, ChangeAnswer::Conflict(row("turn:7", 1, version)));
     let other = recorded(&r, "turn", 3, 0).await;
     assert_eq!(r.get("turn").await.unwrap(), Some(row("turn", 3, other)), "another's is another");
 }
@@ -56,10 +56,10 @@ pub async fn a_rebase_is_replaced_at_its_version<S: Store>(t: Fixture<S>) {
     let second = recorded(&r, "a", 2, first).await;
     for version in [0, first] {
         let told = r.upsert(&rebase("a", at(3)), version).await.unwrap();
-        assert_eq!(told, Change::Conflict(row("a", 2, second)), "at {version}");
+        assert_eq!(told, ChangeAnswer::Conflict(row("a", 2, second)), "at {version}");
     }
     assert_eq!(r.get("a").await.unwrap(), Some(row("a", 2, second)));
-    assert_eq!(r.upsert(&rebase("never", at(3)), first).await.unwrap(), Change::Absent);
+    assert_eq!(r.upsert(&rebase("never", at(3)), first).await.unwrap(), ChangeAnswer::Absent);
     assert_eq!(r.get("never").await.unwrap(), None, "nothing was written");
     recorded(&r, "never", 4, 0).await;
 }
@@ -74,8 +74,8 @@ pub async fn of_many_attempts_one_records_its_instant<S: Store>(t: Fixture<S>) {
         let mut stored = Vec::new();
         for (i, told) in (0..16).zip(told) {
             match told.expect("a definite answer") {
-                Change::Applied(version) => stored.push(row("a", 16 * round + i, version)),
-                other => assert_eq!(other, Change::Conflict(stands.clone()), "round {round}"),
+                ChangeAnswer::Applied(version) => stored.push(row("a", 16 * round + i, version)),
+                other => assert_eq!(other, ChangeAnswer::Conflict(stands.clone()), "round {round}"),
             }
         }
         assert_eq!(stored, std::slice::from_ref(&stands), "round {round}");
@@ -85,7 +85,7 @@ pub async fn of_many_attempts_one_records_its_instant<S: Store>(t: Fixture<S>) {
 
 /// An empty or oversized name is refused before any request is sent.
 pub async fn a_rebase_of_nothing_is_refused<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let r = rebases(&t, &store).await;
     store.take();
     for seed in ["", &"a".repeat(2000)] {

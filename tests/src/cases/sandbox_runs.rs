@@ -8,8 +8,8 @@ use coordproto::answer::Landing;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::slot::SANDBOX_RUNS;
 use engine::slots::sandbox_runs::SandboxRuns;
-use engine::slots::table::{Change, Create, Row};
-use engine::store::faulty::{Fault, Verb};
+use engine::slots::table::{ChangeAnswer, CreateAnswer, Row};
+use engine::store::faulty::{BucketVerb, Fault};
 use engine::store::{Bucket, Store};
 use futures_util::future::{join, join_all};
 
@@ -30,8 +30,8 @@ fn row(turn: &str, content: impl Into<Bytes>, revision: u64) -> Row<SandboxRun> 
 
 async fn created<S: Store>(runs: &SandboxRuns<S>, turn: &str, record: impl Into<Bytes>) -> u64 {
     match runs.create(&run(turn, record)).await.expect("a definite answer") {
-        Create::Created(version) => version,
-        Create::Exists(run) => panic!("{run:?} exists"),
+        CreateAnswer::Created(version) => version,
+        CreateAnswer::Exists(run) => panic!("{run:?} exists"),
     }
 }
 
@@ -41,7 +41,7 @@ pub async fn a_run_is_created_once<S: Store>(t: Fixture<S>) {
     assert_eq!(r.get("t1").await.unwrap(), None);
     let version = created(&r, "t1", "one").await;
     assert_eq!(r.get("t1").await.unwrap(), Some(row("t1", "one", version)));
-    assert_eq!(r.create(&run("t1", "two")).await.unwrap(), Create::Exists(row("t1", "one", version)));
+    assert_eq!(r.create(&run("t1", "two")).await.unwrap(), CreateAnswer::Exists(row("t1", "one", version)));
     assert_eq!(r.get("t1").await.unwrap(), Some(row("t1", "one", version)));
 }
 
@@ -61,19 +61,23 @@ pub async fn a_runs_bytes_come_back_as_they_are<S: Store>(t: Fixture<S>) {
 /// Updates and deletes name the version they are based on. Any other version, 0 included, changes nothing.
 pub async fn every_change_of_a_run_is_conditional<S: Store>(t: Fixture<S>) {
     let r = runs(&t.store, &t).await;
-    assert_eq!(r.update(&run("t1", "x"), 0).await.unwrap(), Change::Absent);
-    assert_eq!(r.delete("t1", 0).await.unwrap(), Change::Absent);
+    assert_eq!(r.update(&run("t1", "x"), 0).await.unwrap(), ChangeAnswer::Absent);
+    assert_eq!(r.delete("t1", 0).await.unwrap(), ChangeAnswer::Absent);
     assert_eq!(bucket(&t, &SANDBOX_RUNS).await.get(&raw_key("t1")).await.unwrap(), None, "nothing was written");
     let first = created(&r, "t1", "one").await;
-    let Change::Applied(second) = r.update(&run("t1", "two"), first).await.unwrap() else { panic!("it stands") };
+    let ChangeAnswer::Applied(second) = r.update(&run("t1", "two"), first).await.unwrap() else { panic!("it stands") };
     assert!(second > first);
     let stands = row("t1", "two", second);
     for stale in [0, first] {
-        assert_eq!(r.update(&run("t1", "x"), stale).await.unwrap(), Change::Conflict(stands.clone()), "at {stale}");
-        assert_eq!(r.delete("t1", stale).await.unwrap(), Change::Conflict(stands.clone()), "at {stale}");
+        assert_eq!(
+            r.update(&run("t1", "x"), stale).await.unwrap(),
+            ChangeAnswer::Conflict(stands.clone()),
+            "at {stale}"
+        );
+        assert_eq!(r.delete("t1", stale).await.unwrap(), ChangeAnswer::Conflict(stands.clone()), "at {stale}");
         assert_eq!(r.get("t1").await.unwrap(), Some(stands.clone()));
     }
-    assert!(matches!(r.delete("t1", second).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(r.delete("t1", second).await.unwrap(), ChangeAnswer::Applied(_)));
     assert_eq!(r.get("t1").await.unwrap(), None);
     assert_eq!(
         bucket(&t, &SANDBOX_RUNS).await.get(&raw_key("t1")).await.unwrap().and_then(|version| version.value),
@@ -81,8 +85,8 @@ pub async fn every_change_of_a_run_is_conditional<S: Store>(t: Fixture<S>) {
         "its value is gone"
     );
     for version in [0, first, second] {
-        assert_eq!(r.update(&run("t1", "x"), version).await.unwrap(), Change::Absent, "at {version}");
-        assert_eq!(r.delete("t1", version).await.unwrap(), Change::Absent, "at {version}");
+        assert_eq!(r.update(&run("t1", "x"), version).await.unwrap(), ChangeAnswer::Absent, "at {version}");
+        assert_eq!(r.delete("t1", version).await.unwrap(), ChangeAnswer::Absent, "at {version}");
     }
     assert!(created(&r, "t1", "again").await > second, "a version is never given twice");
 }
@@ -110,7 +114,7 @@ pub async fn runs_are_listed_by_turn<S: Store>(t: Fixture<S>) {
     stored(&b, &raw_key("of.two"), "segments").await;
     t.lists(want.clone(), || async { r.list().await.unwrap() }).await;
     let gone = want.remove(0);
-    assert!(matches!(r.delete(&gone.record.turn, gone.revision).await.unwrap(), Change::Applied(_)));
+    assert!(matches!(r.delete(&gone.record.turn, gone.revision).await.unwrap(), ChangeAnswer::Applied(_)));
     t.lists(want, || async { r.list().await.unwrap() }).await;
 }
 
@@ -121,18 +125,21 @@ pub async fn of_many_changes_of_a_run_one_happens<S: Store>(t: Fixture<S>) {
     for round in 0..5 {
         let told = join_all((0..8).map(async |i| r.create(&run("t1", i.to_string())).await)).await;
         let stands = r.get("t1").await.unwrap().expect("it is there");
-        let told: Vec<Create<SandboxRun>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-        assert_eq!(told.iter().filter(|told| **told == Create::Created(stands.revision)).count(), 1, "{told:?}");
-        assert_eq!(told.iter().filter(|told| **told == Create::Exists(stands.clone())).count(), 7, "{told:?}");
+        let told: Vec<CreateAnswer<SandboxRun>> =
+            told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        assert_eq!(told.iter().filter(|told| **told == CreateAnswer::Created(stands.revision)).count(), 1, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == CreateAnswer::Exists(stands.clone())).count(), 7, "{told:?}");
         let told = join_all((0..8).map(async |i| r.update(&run("t1", i.to_string()), stands.revision).await)).await;
         let now = r.get("t1").await.unwrap().expect("it is there");
-        let told: Vec<Change<SandboxRun>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-        assert_eq!(told.iter().filter(|told| **told == Change::Applied(now.revision)).count(), 1, "{told:?}");
-        assert_eq!(told.iter().filter(|told| **told == Change::Conflict(now.clone())).count(), 7, "{told:?}");
+        let told: Vec<ChangeAnswer<SandboxRun>> =
+            told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        assert_eq!(told.iter().filter(|told| **told == ChangeAnswer::Applied(now.revision)).count(), 1, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == ChangeAnswer::Conflict(now.clone())).count(), 7, "{told:?}");
         let told = join_all((0..8).map(|_| r.delete("t1", now.revision))).await;
-        let told: Vec<Change<SandboxRun>> = told.into_iter().map(|told| told.expect("a definite answer")).collect();
-        assert_eq!(told.iter().filter(|told| matches!(told, Change::Applied(_))).count(), 1, "{told:?}");
-        assert_eq!(told.iter().filter(|told| **told == Change::Absent).count(), 7, "round {round}: {told:?}");
+        let told: Vec<ChangeAnswer<SandboxRun>> =
+            told.into_iter().map(|told| told.expect("a definite answer")).collect();
+        assert_eq!(told.iter().filter(|told| matches!(told, ChangeAnswer::Applied(_))).count(), 1, "{told:?}");
+        assert_eq!(told.iter().filter(|told| **told == ChangeAnswer::Absent).count(), 7, "round {round}: {told:?}");
     }
     for round in 0..60 {
         let turn = format!("t{round}");
@@ -145,12 +152,12 @@ pub async fn of_many_changes_of_a_run_one_happens<S: Store>(t: Fixture<S>) {
         let (updated, deleted) = join(late, r.delete(&turn, version)).await;
         let stands = r.get(&turn).await.unwrap();
         match deleted.expect("a definite answer") {
-            Change::Applied(_) => assert_eq!((updated, stands), (Change::Absent, None), "round {round}"),
-            Change::Conflict(seen) => {
-                assert_eq!(updated, Change::Applied(seen.revision), "round {round}");
+            ChangeAnswer::Applied(_) => assert_eq!((updated, stands), (ChangeAnswer::Absent, None), "round {round}"),
+            ChangeAnswer::Conflict(seen) => {
+                assert_eq!(updated, ChangeAnswer::Applied(seen.revision), "round {round}");
                 assert_eq!(stands, Some(seen));
             }
-            Change::Absent => panic!("nobody else deletes it"),
+            ChangeAnswer::Absent => panic!("nobody else deletes it"),
         }
     }
 }
@@ -184,7 +191,7 @@ pub async fn without_an_answer_nothing_is_said_of_a_run<S: Store>(t: Fixture<S>)
         assert_unknown(f.create(&run("new", "1")).await, "create", Landing::InFlight);
         assert_unknown(f.update(&run(&old, "2"), old_at).await, "update", Landing::InFlight);
         assert_unknown(f.update(&run(&old, "2"), 0).await, "update", Landing::Settled);
-        let unwritten = runs(&failing_at(&t, Verb::Put, fault), &t).await;
+        let unwritten = runs(&failing_at(&t, BucketVerb::Put, fault), &t).await;
         assert_unknown(unwritten.delete(&end, end_at).await, "delete", Landing::InFlight);
         assert_unknown(f.delete(&end, 0).await, "delete", Landing::Settled);
         assert_eq!(r.get("new").await.unwrap().is_some(), landed, "{fault:?}");
@@ -196,21 +203,21 @@ pub async fn without_an_answer_nothing_is_said_of_a_run<S: Store>(t: Fixture<S>)
 /// A stale replica returns an earlier version. It changes nothing, and readers reject it.
 pub async fn the_past_changes_no_run<S: Store>(t: Fixture<S>) {
     let r = runs(&t.store, &t).await;
-    let f = runs(&failing_at(&t, Verb::Read, Fault::Stale), &t).await;
+    let f = runs(&failing_at(&t, BucketVerb::Read, Fault::Stale), &t).await;
     let first = created(&r, "t1", "one").await;
     f.get("t1").await.unwrap().expect("it is there");
-    let Change::Applied(second) = r.update(&run("t1", "two"), first).await.unwrap() else { panic!("it stands") };
+    let ChangeAnswer::Applied(second) = r.update(&run("t1", "two"), first).await.unwrap() else { panic!("it stands") };
     f.get("t1").await.unwrap().expect("it was changed");
     let stands = row("t1", "two", second);
     assert_eq!(f.get("t1").await.unwrap(), Some(stands.clone()));
-    assert_eq!(f.update(&run("t1", "x"), first).await.unwrap(), Change::Conflict(stands.clone()));
-    assert_eq!(f.delete("t1", first).await.unwrap(), Change::Conflict(stands));
+    assert_eq!(f.update(&run("t1", "x"), first).await.unwrap(), ChangeAnswer::Conflict(stands.clone()));
+    assert_eq!(f.delete("t1", first).await.unwrap(), ChangeAnswer::Conflict(stands));
     assert_eq!(r.get("t1").await.unwrap(), Some(row("t1", "two", second)));
     // The removal marker decides the result. A failed purge of the marker does not change it.
-    let f = runs(&failing_at(&t, Verb::Purge, Fault::DropRequest), &t).await;
-    assert!(matches!(f.delete("t1", second).await.unwrap(), Change::Applied(_)));
+    let f = runs(&failing_at(&t, BucketVerb::Purge, Fault::DropRequest), &t).await;
+    assert!(matches!(f.delete("t1", second).await.unwrap(), ChangeAnswer::Applied(_)));
     assert_eq!(f.get("t1").await.unwrap(), None);
     t.lists([], || async { f.list().await.unwrap() }).await;
-    assert_eq!(f.delete("t1", second).await.unwrap(), Change::Absent);
+    assert_eq!(f.delete("t1", second).await.unwrap(), ChangeAnswer::Absent);
     assert!(created(&f, "t1", "again").await > second);
 }

@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use coordproto::answer::{Error, Landing};
-use coordproto::record::secret::{SEALED_BYTES_MAX, Sealed, Secret};
+use coordproto::record::secret::{SEALED_BYTES_MAX, SealedValue, SecretRecord};
 use coordproto::slot::SECRETS;
 use engine::slots::secrets::Secrets;
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::{Bucket, Store};
 use futures_util::future::join_all;
 
@@ -23,16 +23,16 @@ async fn secrets<S: Store>(store: &S, t: &Fixture<impl Store>) -> Secrets<S> {
     Secrets::open(store, &t.settings()).await.expect("the bucket opens")
 }
 
-fn secret(name: &str, sealed: impl Into<bytes::Bytes>, by: &str) -> Secret {
+fn secret(name: &str, sealed: impl Into<bytes::Bytes>, by: &str) -> SecretRecord {
     let at = "2026-01-02T03:04:05Z".parse().expect("an instant");
-    Secret { name: name.to_owned(), sealed: Sealed::new(sealed).expect("not empty"), by: by.to_owned(), at }
+    SecretRecord { name: name.to_owned(), sealed: SealedValue::new(sealed).expect("not empty"), by: by.to_owned(), at }
 }
 
-async fn get<S: Store>(secrets: &Secrets<S>, name: &str) -> Option<Secret> {
+async fn get<S: Store>(secrets: &Secrets<S>, name: &str) -> Option<SecretRecord> {
     secrets.get(name).await.expect("a definite answer").map(|row| row.record)
 }
 
-async fn listed<S: Store>(secrets: &Secrets<S>) -> Vec<Secret> {
+async fn listed<S: Store>(secrets: &Secrets<S>) -> Vec<SecretRecord> {
     secrets.list().await.expect("a definite answer").into_iter().map(|row| row.record).collect()
 }
 
@@ -122,7 +122,7 @@ pub async fn a_bad_name_is_refused_unseen<S: Store>(t: Fixture<S>) {
     }
     assert_eq!(asked.load(Ordering::Relaxed), 0, "nothing was asked");
     assert_refused(s.put(&secret("A", "1", &"a".repeat(2 << 20))).await, "value");
-    assert_eq!(Sealed::new("").unwrap_err().what, "sealed value", "and an empty value is never made");
+    assert_eq!(SealedValue::new("").unwrap_err().what, "sealed value", "and an empty value is never made");
 }
 
 /// Neither debug output nor any error contains a secret value.
@@ -160,7 +160,7 @@ pub async fn without_an_answer_nothing_is_said_of_a_secret<S: Store>(t: Fixture<
         assert_unknown(f.list().await, "list", Landing::Settled);
         assert_unknown(f.put(&secret("NEW", "1", "ada")).await, "put", Landing::Settled);
         assert_unknown(f.delete_current("OLD").await, "delete", Landing::Settled);
-        let f = secrets(&failing_at(&t, Verb::Put, fault), &t).await;
+        let f = secrets(&failing_at(&t, BucketVerb::Put, fault), &t).await;
         assert_unknown(f.put(&secret("NEW", "1", "ada")).await, "put", Landing::InFlight);
         assert_unknown(f.delete_current("OLD").await, "delete", Landing::InFlight);
         assert_eq!(s.get("NEW").await.unwrap().is_some(), landed, "{fault:?}");
@@ -184,7 +184,7 @@ pub async fn secret_written_late_leaves_the_newer_one<S: Store>(t: Fixture<S>) {
 
 /// A stale replica does not bring back a secret from before its rotation.
 pub async fn secret_listing_after_a_rotation_has_the_new_value<S: Store>(t: Fixture<S>) {
-    let stale = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let stale = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let s = secrets(&stale, &t).await;
     for value in ["1", "2"] {
         s.put(&secret("API_KEY", value, "ada")).await.unwrap();

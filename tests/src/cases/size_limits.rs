@@ -7,33 +7,35 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing};
 use coordproto::record::channel::Channel;
-use coordproto::record::config::{Origin, Proposal};
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
 use coordproto::record::cooldown::Credential;
-use coordproto::record::follow::Thread;
+use coordproto::record::follow::ChatThread;
 use coordproto::record::integration::Integration;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::record::mailbox::Mailbox;
 use coordproto::record::objects::CollectionRecord;
-use coordproto::record::position::{Admission, Backup, Floor, Hold, Maintenance, MaintenanceAck, NodePosition};
+use coordproto::record::position::{
+    BackupCoverage, LogHold, LogMaintenance, MaintenanceAck, NodePosition, PublishAdmission, TrimFloor,
+};
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::record::seat_pause::SeatPause;
-use coordproto::record::secret::{Sealed, Secret};
+use coordproto::record::secret::{SealedValue, SecretRecord};
 use coordproto::record::status::{ApplyStatus, StatusRecord};
 use coordproto::record::{claim, ledger, rate};
 use coordproto::slot::{
     CHANNELS, CLAIMS, CONFIG, COOLDOWNS, CUSTODY, DUTIES, EPOCHS, FIRES, FOLLOWS, INTEGRATIONS, LEASES, LEDGER,
-    MAILBOXES, OBJECTS, POSITIONS, RATE, REBASES, Retention, SANDBOX_RUNS, SECRETS, STATUS, Slot,
+    MAILBOXES, OBJECTS, POSITIONS, RATE, REBASES, RetentionSettings, SANDBOX_RUNS, SECRETS, STATUS, Slot,
 };
-use engine::jetstream::Meter;
-use engine::lease::{LeaseRequest, Leases, Renew};
-use engine::slots::Settings;
+use engine::jetstream::CostMeter;
+use engine::lease::{LeaseRequest, Leases, RenewAnswer};
+use engine::slots::BucketSettings;
 use engine::slots::channels::Channels;
 use engine::slots::config::Activations;
 use engine::slots::cooldowns::Cooldowns;
-use engine::slots::custody::{Copy, Custody};
-use engine::slots::deliveries::{Delivery, DeliveryClaims};
-use engine::slots::fires::{Fire, Fires};
+use engine::slots::custody::{Custody, CustodyAnswer};
+use engine::slots::deliveries::{DeliveryClaim, DeliveryClaims};
+use engine::slots::fires::{FireClaim, Fires};
 use engine::slots::follows::{Following, Follows};
 use engine::slots::integrations::Integrations;
 use engine::slots::ledger::Ledger;
@@ -46,8 +48,8 @@ use engine::slots::rebases::Rebases;
 use engine::slots::sandbox_runs::SandboxRuns;
 use engine::slots::secrets::Secrets;
 use engine::slots::status::Statuses;
-use engine::slots::table::{Change, Create};
-use engine::store::faulty::{Fault, Faulty, Verb};
+use engine::slots::table::{ChangeAnswer, CreateAnswer};
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
 use engine::store::listing::LIST_WITHIN;
 use engine::store::{Bucket, OpenError, Store};
 use jiff::Timestamp;
@@ -66,13 +68,13 @@ fn much() -> String {
     "x".repeat(1 << 20)
 }
 
-fn origin(author: &str) -> Origin {
+fn origin(author: &str) -> RevisionOrigin {
     let (author_kind, source) = ("operator".to_owned(), "api".to_owned());
-    Origin { author: author.to_owned(), author_kind, source, created_at: at() }
+    RevisionOrigin { author: author.to_owned(), author_kind, source, created_at: at() }
 }
 
-fn operation(by: &str, state: &str) -> Maintenance {
-    Maintenance { log: "work".into(), operation: "o1".into(), by: by.to_owned(), at: at(), state: state.into() }
+fn operation(by: &str, state: &str) -> LogMaintenance {
+    LogMaintenance { log: "work".into(), operation: "o1".into(), by: by.to_owned(), at: at(), state: state.into() }
 }
 
 fn run(content: impl Into<Bytes>) -> SandboxRun {
@@ -91,8 +93,8 @@ async fn agree<S: Store>(objects: &Objects<S>, backend: &str) -> Result<(), Erro
     }
 }
 
-fn hold(by: String) -> Hold {
-    Hold { id: "h1".into(), by, pins: BTreeMap::new(), at: at() }
+fn hold(by: String) -> LogHold {
+    LogHold { id: "h1".into(), by, pins: BTreeMap::new(), at: at() }
 }
 
 /// Expects a write to be refused before any request. The error has the record, its size and the limit.
@@ -103,7 +105,7 @@ async fn refuses<S: Store, T: Debug>(
     write: impl Future<Output = Result<T, Error>>,
 ) {
     let most = bucket(t, slot).await.value_bytes_max();
-    let (told, cost) = Meter::measure(Box::pin(write)).await;
+    let (told, cost) = CostMeter::measure(Box::pin(write)).await;
     let Err(Error::BadArgument(refused)) = told else { panic!("{key} in {}: {told:?}", slot.name) };
     let (bytes, record) = refused.given.split_once(" bytes for ").expect("a size and a record");
     assert!(bytes.parse::<usize>().expect("a size") > most, "{refused}");
@@ -115,16 +117,18 @@ async fn refuses<S: Store, T: Debug>(
 /// When a broker accepts too little even for a marker, the result is unknown without a write in doubt. No argument was
 /// wrong.
 pub async fn where_even_a_marker_is_too_large_nothing_is_said<S: Store>(t: Fixture<S>) {
-    let (store, settings) = (Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None), t.settings());
+    let (store, settings) = (FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None), t.settings());
     let cooldowns = Cooldowns::open(&store, &settings).await.unwrap();
     let pauses = SeatPauses::open(&store, &settings).await.unwrap();
     let holds = Positions::open(&store, &settings).await.unwrap().holds;
     let positions = settings.open(&store, &POSITIONS).await.unwrap();
     let pause =
         SeatPause { handle: "alpha".into(), by: "ada".into(), why: "why".into(), at: at(), turn_stopped: false };
-    let Create::Created(paused) = pauses.create(&pause).await.unwrap() else { panic!("it was not paused") };
-    let Create::Created(held) = holds.create(&hold("ada".into())).await.unwrap() else { panic!("it was not taken") };
-    store.choose(|call| if call.verb == Verb::Put { Fault::TooLarge } else { Fault::None });
+    let CreateAnswer::Created(paused) = pauses.create(&pause).await.unwrap() else { panic!("it was not paused") };
+    let CreateAnswer::Created(held) = holds.create(&hold("ada".into())).await.unwrap() else {
+        panic!("it was not taken")
+    };
+    store.choose(|call| if call.verb == BucketVerb::Put { Fault::TooLarge } else { Fault::None });
     let by = t.env.now() + LIST_WITHIN;
     let Err(OpenError::Unknown(opened)) = Leases::open(t.env.clone(), &store, &t.config()).await else {
         panic!("the bases were created");
@@ -158,13 +162,13 @@ pub async fn what_is_too_large_is_refused_by_record_size_and_limit<S: Store>(t: 
     }
     let presence = held(&leases, &terms(&leases, "node:a", "n1:1")).await;
     refuses(&t, (&LEASES, "node.a"), "value", leases.renew_with(&presence, much().into())).await;
-    assert_eq!(leases.renew(&presence).await.unwrap(), Renew::Extended);
+    assert_eq!(leases.renew(&presence).await.unwrap(), RenewAnswer::Extended);
 
     let config = Activations::open(store, &settings).await.unwrap();
     let body = "body.cfg-1.0000000000000000";
-    let plain = Proposal::new("cfg-1", origin("ada"));
+    let plain = ActivationProposal::new("cfg-1", origin("ada"));
     refuses(&t, (&CONFIG, body), "body", config.activate(&plain, much().into(), at())).await;
-    let chatty = Proposal::new("cfg-1", origin(&much()));
+    let chatty = ActivationProposal::new("cfg-1", origin(&much()));
     refuses(&t, (&CONFIG, "pointer"), "origin", config.activate(&chatty, "b".into(), at())).await;
     assert_eq!(config.target().await.unwrap(), None);
 
@@ -183,12 +187,12 @@ pub async fn what_is_too_large_is_refused_by_record_size_and_limit<S: Store>(t: 
 
     let runs = SandboxRuns::open(store, &settings).await.unwrap();
     refuses(&t, (&SANDBOX_RUNS, "t1"), "value", runs.create(&run(much()))).await;
-    let Create::Created(version) = runs.create(&run("small")).await.unwrap() else { panic!("it is free") };
+    let CreateAnswer::Created(version) = runs.create(&run("small")).await.unwrap() else { panic!("it is free") };
     refuses(&t, (&SANDBOX_RUNS, "t1"), "value", runs.update(&run(much()), version)).await;
     assert_eq!(runs.get("t1").await.unwrap().unwrap().record, run("small"));
 
     let secrets = Secrets::open(store, &settings).await.unwrap();
-    let secret = Secret { name: "API_KEY".into(), sealed: Sealed::new("s").unwrap(), by: much(), at: at() };
+    let secret = SecretRecord { name: "API_KEY".into(), sealed: SealedValue::new("s").unwrap(), by: much(), at: at() };
     refuses(&t, (&SECRETS, "API_KEY"), "value", secrets.put(&secret)).await;
     assert_eq!(secrets.get("API_KEY").await.unwrap(), None);
 
@@ -205,7 +209,7 @@ pub async fn what_is_too_large_is_refused_by_record_size_and_limit<S: Store>(t: 
 
     let custody = Custody::open(store, &settings).await.unwrap();
     refuses(&t, (&CUSTODY, "b"), "value", custody.claim("b", &much())).await;
-    assert_eq!(custody.claim("b", "n2").await.unwrap(), Copy::Keep);
+    assert_eq!(custody.claim("b", "n2").await.unwrap(), CustodyAnswer::Keep);
 
     let objects = Objects::open(store, &settings).await.unwrap();
     refuses(&t, (&OBJECTS, "backend"), "value", agree(&objects, &much())).await;
@@ -221,10 +225,10 @@ async fn positions_too_large<S: Store>(t: &Fixture<S>) {
     let pause = SeatPause { handle: "alpha".into(), by: "ada".into(), why: much(), at: at(), turn_stopped: false };
     refuses(t, (&POSITIONS, "seat_pause.alpha"), "value", pauses.create(&pause)).await;
     for revision in [0, 1] {
-        let backup = Backup { owner: "ops".into(), backup: much(), covers: BTreeMap::new(), at: at() };
+        let backup = BackupCoverage { owner: "ops".into(), backup: much(), covers: BTreeMap::new(), at: at() };
         refuses(t, (&POSITIONS, "backup.ops"), "value", p.backups.upsert(&backup, revision)).await;
         let terms = BTreeMap::from([(much(), 9)]);
-        let floor = Floor { domain: "work".into(), floor: 9, trim_to: 9, terms, blocked_by: None, at: at() };
+        let floor = TrimFloor { domain: "work".into(), floor: 9, trim_to: 9, terms, blocked_by: None, at: at() };
         refuses(t, (&POSITIONS, "floor.work"), "value", p.floors.upsert(&floor, revision)).await;
     }
     refuses(t, (&POSITIONS, "hold.h1"), "value", p.holds.create(&hold(much()))).await;
@@ -232,7 +236,7 @@ async fn positions_too_large<S: Store>(t: &Fixture<S>) {
     let open = operation("ada", &much());
     refuses(t, (&POSITIONS, "maintenance.work"), "value", p.maintenance.create(&open)).await;
     refuses(t, (&POSITIONS, "maintenance.work"), "value", p.maintenance.update(&open, 1)).await;
-    let admission = Admission { node: "n1".into(), incarnation: much(), at: at() };
+    let admission = PublishAdmission { node: "n1".into(), incarnation: much(), at: at() };
     refuses(t, (&POSITIONS, "admitted.n1"), "value", p.admitted.admit(&admission)).await;
     let nothing = p.nodes.list().await.unwrap().len() + p.holds.list().await.unwrap().len();
     assert_eq!(nothing + p.backups.list().await.unwrap().len() + p.floors.list().await.unwrap().len(), 0);
@@ -248,9 +252,11 @@ pub async fn a_value_at_the_limit_is_whole<S: Store>(t: Fixture<S>) {
     let surfaces = Integrations::open(store, &settings).await.unwrap();
     let most = bucket(&t, &SANDBOX_RUNS).await.value_bytes_max();
     let (one, two) = (Bytes::from(vec![b'1'; most]), Bytes::from(vec![0xff; most]));
-    let Create::Created(version) = runs.create(&run(one.clone())).await.unwrap() else { panic!("it is free") };
+    let CreateAnswer::Created(version) = runs.create(&run(one.clone())).await.unwrap() else { panic!("it is free") };
     assert_eq!(runs.get("t1").await.unwrap().unwrap().record.content, one);
-    let Change::Applied(version) = runs.update(&run(two.clone()), version).await.unwrap() else { panic!("it stands") };
+    let ChangeAnswer::Applied(version) = runs.update(&run(two.clone()), version).await.unwrap() else {
+        panic!("it stands")
+    };
     let listed = runs.list().await.unwrap();
     assert_eq!((listed.len(), listed[0].revision, &listed[0].record.content), (1, version, &two));
     surfaces.put(&surface(two.clone())).await.unwrap();
@@ -306,7 +312,7 @@ pub async fn the_largest_value_that_nobody_can_read_is_by_its_familys_rule<S: St
     let deliveries = DeliveryClaims::open(store, &settings).await.unwrap();
     put(&CLAIMS, claim::key("slack", "x1").unwrap().as_str()).await;
     let attempt = deliveries.attempt("slack", "x1").unwrap();
-    assert_eq!(deliveries.claim(&attempt, SECOND, at()).await.unwrap(), Delivery::First);
+    assert_eq!(deliveries.claim(&attempt, SECOND, at()).await.unwrap(), DeliveryClaim::First);
     let cooldowns = Cooldowns::open(store, &settings).await.unwrap();
     let credential = Credential::new("fast", b"sk-1").unwrap();
     put(&COOLDOWNS, credential.key().as_str()).await;
@@ -316,9 +322,12 @@ pub async fn the_largest_value_that_nobody_can_read_is_by_its_familys_rule<S: St
     put(&STATUS, "n1").await;
     assert_eq!(status.fleet().await.unwrap().nodes, []);
     put(&FIRES, "standup").await;
-    assert_eq!(Fires::open(store, &settings).await.unwrap().claim_fire("standup", at()).await.unwrap(), Fire::Taken);
+    assert_eq!(
+        Fires::open(store, &settings).await.unwrap().claim_fire("standup", at()).await.unwrap(),
+        FireClaim::Taken
+    );
     let follows = Follows::open(store, &settings).await.unwrap();
-    let thread = Thread { backend: "slack", handle: "alpha", channel: "C1", thread: "17" };
+    let thread = ChatThread { backend: "slack", handle: "alpha", channel: "C1", thread: "17" };
     put(&FOLLOWS, thread.key().unwrap().as_str()).await;
     assert_eq!(follows.following(&thread).await.unwrap(), Following::Yes);
     put(&SANDBOX_RUNS, "t1").await;
@@ -339,7 +348,7 @@ pub async fn the_largest_value_that_nobody_can_read_is_by_its_familys_rule<S: St
     put(&CONFIG, "pointer").await;
     unreadable(config.target().await);
     unreadable(config.payload("cfg-1").await);
-    unreadable(config.activate(&Proposal::new("cfg-1", origin("ada")), "b".into(), at()).await);
+    unreadable(config.activate(&ActivationProposal::new("cfg-1", origin("ada")), "b".into(), at()).await);
     let channels = Channels::open(store, &settings).await.unwrap();
     put(&CHANNELS, "x").await;
     unreadable(channels.get("x").await);
@@ -391,31 +400,31 @@ pub async fn names_of_one_segment_are_kept_to_the_byte<S: Store>(t: Fixture<S>) 
     ];
     let (store, settings) = (&t.store, t.settings());
     // No count expires before its second read, even on a slow machine.
-    let retention = Retention { rate_window: 60 * SECOND, ..settings.retention };
-    let valve = RateValve::open(store, &Settings { retention, ..settings.clone() }).await.unwrap();
+    let retention = RetentionSettings { rate_window: 60 * SECOND, ..settings.retention };
+    let valve = RateValve::open(store, &BucketSettings { retention, ..settings.clone() }).await.unwrap();
     let fires = Fires::open(store, &settings).await.unwrap();
     let rebases = Rebases::open(store, &settings).await.unwrap();
     let custody = Custody::open(store, &settings).await.unwrap();
     let follows = Follows::open(store, &settings).await.unwrap();
-    let thread = |name| Thread { backend: name, handle: name, channel: name, thread: name };
+    let thread = |name| ChatThread { backend: name, handle: name, channel: name, thread: name };
     let mut version = BTreeMap::new();
     for (nth, name) in (0..).zip(NAMES) {
         assert_eq!(valve.allow(name, 1, SECOND, at()).await.unwrap(), Permit::Allowed, "{name:?}");
-        assert_eq!(fires.claim_fire(name, at()).await.unwrap(), Fire::Claimed, "{name:?}");
+        assert_eq!(fires.claim_fire(name, at()).await.unwrap(), FireClaim::Claimed, "{name:?}");
         match rebases.upsert(&RebaseRecord { seed: name.into(), at: at() + nth * SECOND }, 0).await.unwrap() {
-            Change::Applied(at) => version.insert(name, at),
+            ChangeAnswer::Applied(at) => version.insert(name, at),
             other => panic!("{name:?}: {other:?}"),
         };
-        assert_eq!(custody.claim(name, name).await.unwrap(), Copy::Keep);
+        assert_eq!(custody.claim(name, name).await.unwrap(), CustodyAnswer::Keep);
         assert_eq!(follows.following(&thread(name)).await.unwrap(), Following::No, "{name:?}");
         follows.follow(&thread(name)).await.unwrap();
     }
     for (nth, name) in (0..).zip(NAMES) {
         assert_eq!(valve.allow(name, 1, SECOND, at()).await.unwrap(), Permit::Refused, "{name:?}");
-        assert_eq!(fires.claim_fire(name, at()).await.unwrap(), Fire::Taken, "{name:?}");
+        assert_eq!(fires.claim_fire(name, at()).await.unwrap(), FireClaim::Taken, "{name:?}");
         let row = rebases.get(name).await.unwrap().expect("it is recorded");
         assert_eq!((row.record.at, row.revision), (at() + nth * SECOND, version[name]), "{name:?}");
-        assert_eq!(custody.claim(name, "late").await.unwrap(), Copy::Delete(name.into()));
+        assert_eq!(custody.claim(name, "late").await.unwrap(), CustodyAnswer::Delete(name.into()));
         assert!(follows.unfollow(&thread(name)).await.unwrap(), "{name:?}");
     }
 }

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use coordproto::answer::{Error, Landing};
 use coordproto::key::Key;
 use coordproto::record::status::{self, ApplyStatus, CUT, StatusRecord};
-use coordproto::slot::{Retention, STATUS};
-use engine::slots::Settings;
+use coordproto::slot::{RetentionSettings, STATUS};
+use engine::slots::BucketSettings;
 use engine::slots::status::{NodeStatus, Statuses};
-use engine::store::faulty::{Fault, Faulty};
-use engine::store::{Bucket, Expect, Put, Store, VALUE_BYTES_MAX, Write};
+use engine::store::faulty::{Fault, FaultyStore};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, Store, VALUE_BYTES_MAX, WriteContent};
 use futures_util::future::join_all;
 
 use crate::{Fixture, behind_once, eventually};
@@ -30,9 +30,9 @@ async fn bucket<S: Store>(t: &Fixture<S>) -> S::Bucket {
     t.settings().open(&t.store, &STATUS).await.expect("the bucket opens")
 }
 
-async fn stored<B: Bucket>(bucket: &B, key: &Key, write: Write) {
-    let put = bucket.put(key, write, Expect::Any).await.expect("a definite answer");
-    assert!(matches!(put, Put::Stored(_)), "{put:?}");
+async fn stored<B: Bucket>(bucket: &B, key: &Key, write: WriteContent) {
+    let put = bucket.put(key, write, ExpectedRevision::Any).await.expect("a definite answer");
+    assert!(matches!(put, PutAnswer::Stored(_)), "{put:?}");
 }
 
 fn ok(epoch: u64) -> StatusRecord {
@@ -133,7 +133,7 @@ pub async fn a_long_error_is_cut_by_the_store<S: Store>(t: Fixture<S>) {
 pub async fn node_ids_are_kept_to_the_byte_or_refused<S: Store>(t: Fixture<S>) {
     let asked = Arc::new(AtomicUsize::new(0));
     let count = asked.clone();
-    let store = Faulty::new(t.store.clone(), t.env.clone(), move |_| {
+    let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |_| {
         count.fetch_add(1, Ordering::Relaxed);
         Fault::None
     });
@@ -163,15 +163,15 @@ pub async fn an_unreadable_report_is_left_out<S: Store>(t: Fixture<S>) {
     let (s, b) = (statuses(&t).await, bucket(&t).await);
     s.record_apply("n1", &ok(1)).await.unwrap();
     for broken in ["garbage", "", "{}", r#"{"epoch":1,"revision":"cfg-1","status":"splendid"}"#] {
-        stored(&b, &status::key("n2").unwrap(), Write::Value(Bytes::from(broken))).await;
+        stored(&b, &status::key("n2").unwrap(), WriteContent::Value(Bytes::from(broken))).await;
         t.lists(rows(&[("n1", ok(1))]), || fleet(&s)).await;
     }
-    stored(&b, &Key::parse("a.b").unwrap(), Write::Value(ok(1).encode())).await;
-    stored(&b, &status::key("n3").unwrap(), Write::Removal).await;
+    stored(&b, &Key::parse("a.b").unwrap(), WriteContent::Value(ok(1).encode())).await;
+    stored(&b, &status::key("n3").unwrap(), WriteContent::Removal).await;
     t.lists(rows(&[("n1", ok(1))]), || fleet(&s)).await;
     later(&t).await;
     let newer = r#"{"epoch":7,"revision":"cfg-7","status":"ok","shards":{"n":3}}"#;
-    stored(&b, &status::key("n4").unwrap(), Write::Value(Bytes::from(newer))).await;
+    stored(&b, &status::key("n4").unwrap(), WriteContent::Value(Bytes::from(newer))).await;
     later(&t).await;
     s.record_apply("n2", &ok(2)).await.unwrap();
     // Extra fields of a newer build are ignored.
@@ -182,9 +182,9 @@ pub async fn an_unreadable_report_is_left_out<S: Store>(t: Fixture<S>) {
 /// A stale replica still returns an unreadable report. The corrected report is listed.
 pub async fn the_past_leaves_no_report_out<S: Store>(t: Fixture<S>) {
     let (s, b) = (statuses(&t).await, bucket(&t).await);
-    let faulty = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None);
+    let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let f = on(&t, &faulty).await;
-    stored(&b, &status::key("n1").unwrap(), Write::Value(Bytes::from("garbage"))).await;
+    stored(&b, &status::key("n1").unwrap(), WriteContent::Value(Bytes::from("garbage"))).await;
     assert_eq!(fleet(&f).await, []);
     s.record_apply("n1", &ok(1)).await.unwrap();
     t.lists(rows(&[("n1", ok(1))]), || fleet(&f)).await;
@@ -197,7 +197,7 @@ pub async fn without_an_answer_nothing_is_said_of_the_fleet<S: Store>(t: Fixture
     let s = statuses(&t).await;
     s.record_apply("n1", &ok(1)).await.unwrap();
     for (fault, stands) in [(Fault::DropRequest, ok(1)), (Fault::DropReply, ok(2))] {
-        let f = on(&t, &Faulty::new(t.store.clone(), t.env.clone(), move |_| fault)).await;
+        let f = on(&t, &FaultyStore::new(t.store.clone(), t.env.clone(), move |_| fault)).await;
         let unknown = f.fleet().await.unwrap_err();
         assert_eq!((unknown.op, unknown.landing), ("fleet", Landing::Settled), "{unknown}");
         let unknown = f.record_apply("n1", &ok(2)).await.unwrap_err().unknown().cloned().expect("unknown");
@@ -208,8 +208,8 @@ pub async fn without_an_answer_nothing_is_said_of_the_fleet<S: Store>(t: Fixture
 
 /// A node that stops reporting disappears after four intervals. One that keeps reporting stays.
 pub async fn a_node_that_stops_reporting_vanishes<S: Store>(t: Fixture<S>) {
-    let retention = Retention { reconcile_interval: Duration::from_secs(1), ..Retention::default() };
-    let s = Statuses::open(&t.store, &Settings { retention, ..t.settings() }).await.expect("the bucket opens");
+    let retention = RetentionSettings { reconcile_interval: Duration::from_secs(1), ..RetentionSettings::default() };
+    let s = Statuses::open(&t.store, &BucketSettings { retention, ..t.settings() }).await.expect("the bucket opens");
     s.record_apply("gone", &ok(1)).await.unwrap();
     let gone_at = s.fleet().await.unwrap().nodes[0].reported_at;
     let mut epoch = 1;

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing};
-use coordproto::key::{Filter, Key};
-use coordproto::slot::{Age, EPOCHS, RemovedBy, Retention, SECRETS, SLOTS, Slot};
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::sweep::{Swept, coordination_markers, sweep};
-use engine::store::{Bucket, BucketSpec, Expect, Put, Store, Write};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::slot::{BucketAge, EPOCHS, RemovedBy, RetentionSettings, SECRETS, SLOTS, Slot};
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::sweep::{SweepResult, coordination_markers, sweep};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
 
 use crate::{Fixture, before_it_goes_on, eventually, list, resource};
 
@@ -23,7 +23,7 @@ const WITHIN: Duration = Duration::from_secs(60);
 async fn open<S: Store, T>(t: &Fixture<T>, store: &S, slot: &Slot) -> S::Bucket {
     // Long enough that no marker expires before the sweep, even on a slow machine.
     let hour = Duration::from_secs(3600);
-    let retention = Retention { lease_ttl: hour, rate_window: hour, reconcile_interval: hour };
+    let retention = RetentionSettings { lease_ttl: hour, rate_window: hour, reconcile_interval: hour };
     let spec = BucketSpec::of(slot, &t.prefix, retention, t.replicas);
     store.open(&spec).await.expect("the bucket opens")
 }
@@ -32,14 +32,14 @@ fn key(name: &str) -> Key {
     resource(name).key().clone()
 }
 
-fn value(text: &'static str) -> Write {
-    Write::Value(Bytes::from_static(text.as_bytes()))
+fn value(text: &'static str) -> WriteContent {
+    WriteContent::Value(Bytes::from_static(text.as_bytes()))
 }
 
-async fn stored<B: Bucket>(bucket: &B, key: &Key, write: Write) -> u64 {
-    match bucket.put(key, write, Expect::Any).await.expect("a definite answer") {
-        Put::Stored(revision) => revision,
-        Put::Conflict(found) => panic!("{key}: {found:?}"),
+async fn stored<B: Bucket>(bucket: &B, key: &Key, write: WriteContent) -> u64 {
+    match bucket.put(key, write, ExpectedRevision::Any).await.expect("a definite answer") {
+        PutAnswer::Stored(revision) => revision,
+        PutAnswer::Conflict(found) => panic!("{key}: {found:?}"),
     }
 }
 
@@ -49,25 +49,25 @@ async fn removed<B: Bucket>(bucket: &B, names: impl IntoIterator<Item = impl AsR
     for name in names {
         let key = key(name.as_ref());
         stored(bucket, &key, value("was")).await;
-        stored(bucket, &key, Write::Removal).await;
+        stored(bucket, &key, WriteContent::Removal).await;
         keys.push(key);
     }
     keys
 }
 
-async fn swept<B: Bucket>(bucket: &B, older_than: Duration) -> Swept {
+async fn swept<B: Bucket>(bucket: &B, older_than: Duration) -> SweepResult {
     sweep(bucket, older_than, bucket.env().now() + WITHIN).await.expect("a sweep")
 }
 
-async fn swept_of_all<B: Bucket>(bucket: &B) -> Swept {
+async fn swept_of_all<B: Bucket>(bucket: &B) -> SweepResult {
     swept(bucket, Duration::ZERO).await
 }
 
 /// Repeats the sweep until `done` accepts the total. A scan on a stale replica misses some markers, or has some that are
 /// gone.
-async fn sweep_until<B: Bucket>(bucket: &B, done: impl Fn(&Swept) -> bool) -> Swept {
+async fn sweep_until<B: Bucket>(bucket: &B, done: impl Fn(&SweepResult) -> bool) -> SweepResult {
     let until = bucket.env().now() + WITHIN;
-    let mut all = Swept { found: 0, removed: 0, failed: 0, trouble: None };
+    let mut all = SweepResult { found: 0, removed: 0, failed: 0, trouble: None };
     loop {
         let swept = swept_of_all(bucket).await;
         assert!(swept.removed + swept.failed <= swept.found, "{swept:?}");
@@ -90,12 +90,12 @@ async fn sweep_away<B: Bucket>(bucket: &B, markers: u64) {
 
 /// Every key known to the leader, markers included.
 async fn named<B: Bucket>(bucket: &B) -> Vec<Key> {
-    bucket.index(&Filter::every(), bucket.deadline()).await.unwrap().keys().collect()
+    bucket.index(&KeyFilter::every(), bucket.deadline()).await.unwrap().keys().collect()
 }
 
 /// A store without faults until the test calls `choose`.
-fn faulty<S: Store>(t: &Fixture<S>) -> Faulty<S> {
-    Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::None)
+fn faulty<S: Store>(t: &Fixture<S>) -> FaultyStore<S> {
+    FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None)
 }
 
 /// A marker is swept once it has the requested age by the broker's clock, and never before.
@@ -106,7 +106,7 @@ pub async fn a_marker_goes_when_it_is_old_enough<S: Store>(t: Fixture<S>) {
     assert_eq!(swept(&b, Duration::from_secs(3600)).await.found, 0, "an hour has not passed");
     let young = key("seat:young");
     eventually(&t.env, "the old one is gone and a young one was spared", || async {
-        let revision = stored(&b, &young, Write::Removal).await;
+        let revision = stored(&b, &young, WriteContent::Removal).await;
         let written = b.get(&young).await.unwrap().expect("a marker").written;
         let swept = swept(&b, retention).await;
         assert!(swept.trouble.is_none() && swept.removed <= swept.found, "{swept:?}");
@@ -143,7 +143,7 @@ pub async fn a_key_that_does_not_decode_is_skipped<S: Store>(t: Fixture<S>) {
     let b = open(&t, &t.store, &LOCAL).await;
     let foreign = Key::barrier();
     assert!(Key::parse(foreign.as_str()).is_err());
-    let revision = stored(&b, &foreign, Write::Removal).await;
+    let revision = stored(&b, &foreign, WriteContent::Removal).await;
     removed(&b, ["seat:a"]).await;
     sweep_away(&b, 1).await;
     assert_eq!(b.get(&foreign).await.unwrap().expect("its marker").revision, revision);
@@ -158,7 +158,8 @@ pub async fn what_is_created_again_meanwhile_stays<S: Store>(t: Fixture<S>) {
     let seen = Arc::new(AtomicBool::new(false));
     let purged = seen.clone();
     store.choose(move |call| {
-        let first = call.verb == Verb::Purge && call.about == again.as_str() && !purged.swap(true, Ordering::AcqRel);
+        let first =
+            call.verb == BucketVerb::Purge && call.about == again.as_str() && !purged.swap(true, Ordering::AcqRel);
         if first {
             before_it_goes_on(stored(&direct, &again, value("again")));
         }
@@ -180,7 +181,8 @@ pub async fn the_count_is_the_brokers<S: Store>(t: Fixture<S>) {
     let seen = Arc::new(AtomicBool::new(false));
     let purged = seen.clone();
     store.choose(move |call| {
-        let first = call.verb == Verb::Purge && call.about == gone.as_str() && !purged.swap(true, Ordering::AcqRel);
+        let first =
+            call.verb == BucketVerb::Purge && call.about == gone.as_str() && !purged.swap(true, Ordering::AcqRel);
         if first {
             let gone = before_it_goes_on(below.purge(&gone, u64::MAX - 1));
             assert_eq!(gone.unwrap(), 1);
@@ -200,11 +202,9 @@ pub async fn a_purge_that_fails_stops_no_other<S: Store>(t: Fixture<S>) {
     for fault in [Fault::DropRequest, Fault::DropReply] {
         let keys = removed(&b, (0..40).map(|i| format!("seat:s{i:02}"))).await;
         let failing = keys[7].clone();
-        store.choose(
-            move |call| {
-                if call.verb == Verb::Purge && call.about == failing.as_str() { fault } else { Fault::None }
-            },
-        );
+        store.choose(move |call| {
+            if call.verb == BucketVerb::Purge && call.about == failing.as_str() { fault } else { Fault::None }
+        });
         let all = sweep_until(&b, |all| all.removed >= 39 && all.failed > 0).await;
         assert_eq!(all.removed, 39);
         let trouble = all.trouble.expect("it is told");
@@ -222,7 +222,7 @@ pub async fn a_sweep_that_cannot_begin_is_unknown<S: Store>(t: Fixture<S>) {
     let store = faulty(&t);
     let b = open(&t, &store, &LOCAL).await;
     let keys = removed(&b, ["seat:a"]).await;
-    for verb in [Verb::StreamState, Verb::KeyScan] {
+    for verb in [BucketVerb::StreamState, BucketVerb::KeyScan] {
         store.choose(move |call| if call.verb == verb { Fault::DropRequest } else { Fault::None });
         let unknown = sweep(&b, Duration::ZERO, t.env.now() + WITHIN).await.unwrap_err();
         assert_eq!((unknown.op, &*unknown.resource, unknown.landing), ("sweep", b.name(), Landing::Settled));
@@ -235,7 +235,7 @@ pub async fn a_sweep_out_of_time_tells_what_is_left<S: Store>(t: Fixture<S>) {
     let store = faulty(&t);
     let b = open(&t, &store, &LOCAL).await;
     let keys = removed(&b, (0..40).map(|i| format!("seat:s{i:02}"))).await;
-    store.choose(|call| if call.verb == Verb::Purge { Fault::Delay(2 * WITHIN) } else { Fault::None });
+    store.choose(|call| if call.verb == BucketVerb::Purge { Fault::Delay(2 * WITHIN) } else { Fault::None });
     eventually(&t.env, "a sweep of which the pass sees all", || async {
         let swept = sweep(&b, Duration::ZERO, t.env.now() + Duration::from_secs(2)).await.ok()?;
         assert_eq!((swept.removed, swept.failed), (0, swept.found));
@@ -250,12 +250,12 @@ pub async fn a_pass_that_stops_short_is_swept_as_far_as_it_came<S: Store>(t: Fix
     let store = faulty(&t);
     let b = open(&t, &store, &LOCAL).await;
     removed(&b, ["seat:a", "seat:b", "seat:c", "seat:d", "seat:e"]).await;
-    store.choose(|call| if call.verb == Verb::KeyScan { Fault::Silent(2) } else { Fault::None });
+    store.choose(|call| if call.verb == BucketVerb::KeyScan { Fault::Silent(2) } else { Fault::None });
     let began = t.env.now();
     let quiet = sweep_until(&b, |all| all.removed > 0 && t.env.now().since(began) >= Duration::from_secs(5)).await;
     assert_eq!((quiet.failed, quiet.trouble), (0, None), "it was the quiet that ended it, and not its deadline");
     assert_eq!(named(&b).await.len() as u64, 5 - quiet.removed, "what it had not delivered is there");
-    store.choose(|call| if call.verb == Verb::KeyScan { Fault::Broken(1) } else { Fault::None });
+    store.choose(|call| if call.verb == BucketVerb::KeyScan { Fault::Broken(1) } else { Fault::None });
     let broken = sweep_until(&b, |all| all.removed > 0 && all.trouble.is_some()).await;
     let trouble = broken.trouble.expect("it is told");
     assert_eq!((trouble.op, &*trouble.resource, broken.failed), ("sweep", b.name(), 0));
@@ -268,7 +268,7 @@ pub async fn a_pass_that_stops_short_is_swept_as_far_as_it_came<S: Store>(t: Fix
 pub async fn every_slot_that_keeps_markers_is_swept<S: Store>(t: Fixture<S>) {
     const DARK: Slot = Slot { name: "dark", ..LOCAL };
     const KEPT: Slot = Slot { name: "kept", removed_by: RemovedBy::Nothing, ..LOCAL };
-    const AGED: Slot = Slot { name: "aged", age: Age::LeaseTtl, ..LOCAL };
+    const AGED: Slot = Slot { name: "aged", age: BucketAge::LeaseTtl, ..LOCAL };
     let store = faulty(&t);
     let (mut opened, mut all) = (Vec::new(), vec![&DARK, &LOCAL, &KEPT, &AGED]);
     // `epochs` takes no key of a class.
@@ -311,7 +311,7 @@ pub async fn every_slot_that_keeps_markers_is_swept<S: Store>(t: Fixture<S>) {
 
 /// A listing asks the leader about every marker. After a sweep it needs no such reads.
 pub async fn a_swept_bucket_is_listed_without_a_read<S: Store>(t: Fixture<S>) {
-    let store = Counting::new(t.store.clone());
+    let store = CountingStore::new(t.store.clone());
     let b = open(&t, &store, &LOCAL).await;
     let live = key("seat:live");
     stored(&b, &live, value("live")).await;
@@ -333,13 +333,13 @@ pub async fn a_swept_bucket_is_listed_without_a_read<S: Store>(t: Fixture<S>) {
 
 /// Whether a record was created. A live record prevents it, and a marker is overwritten.
 async fn created<B: Bucket>(bucket: &B, key: &Key, text: &'static str) -> bool {
-    let mut expect = Expect::At(0);
+    let mut expect = ExpectedRevision::At(0);
     loop {
         match bucket.put(key, value(text), expect).await.unwrap() {
-            Put::Stored(_) => return true,
-            Put::Conflict(_) => match bucket.get(key).await.unwrap() {
+            PutAnswer::Stored(_) => return true,
+            PutAnswer::Conflict(_) => match bucket.get(key).await.unwrap() {
                 Some(version) if version.value.is_some() => return false,
-                marker => expect = Expect::At(marker.map_or(0, |marker| marker.revision)),
+                marker => expect = ExpectedRevision::At(marker.map_or(0, |marker| marker.revision)),
             },
         }
     }
@@ -352,12 +352,12 @@ pub async fn a_sweep_changes_no_answer<S: Store>(t: Fixture<S>) {
         let keys: Vec<Key> = ["live", "gone", "back", "never"].map(|name| key(&format!("seat:{name}"))).into();
         removed(&b, ["seat:gone", "seat:back"]).await;
         stored(&b, &keys[0], value("live")).await;
-        let stale = stored(&b, &keys[1], Write::Removal).await;
+        let stale = stored(&b, &keys[1], WriteContent::Removal).await;
         if sweeping {
             sweep_away(&b, 2).await;
             // A writer that read the marker conflicts after the sweep, and learns that the key is absent.
-            let over = b.put(&keys[1], value("over"), Expect::At(stale)).await.unwrap();
-            assert_eq!(over, Put::Conflict(None));
+            let over = b.put(&keys[1], value("over"), ExpectedRevision::At(stale)).await.unwrap();
+            assert_eq!(over, PutAnswer::Conflict(None));
         }
         let value = async |key| b.get(key).await.unwrap().and_then(|version| version.value);
         let listed = async || {

@@ -6,16 +6,16 @@ use std::pin::Pin;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use coordproto::api::requests::Storage;
-use engine::broker::{Cluster, Settings};
+use coordproto::jetstream::requests::StorageType;
+use engine::broker::{ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
-use engine::jetstream::{Jetstream, Options};
-use engine::sim::{Brokers, Link};
+use engine::jetstream::{ConnectionOptions, Jetstream};
+use engine::sim::{SimBrokers, SimLink};
 use engine::store::Store;
-use engine::store::faulty::{Fault, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::store::nats::Nats;
-use kit::AnyStore;
+use engine::store::any::AnyStore;
+use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
+use engine::store::nats::NatsStore;
 use tests::{Fixture, answers_at_once, eventually};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::OnceCell;
@@ -31,7 +31,7 @@ type Case = fn(Fixture<AnyStore>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A cluster and a connection to it. It is never dropped, and its members end with the process.
 struct Arm {
-    _cluster: Cluster,
+    _cluster: EmbeddedCluster,
     admin: async_nats::Client,
     jetstream: Jetstream,
 }
@@ -39,11 +39,11 @@ struct Arm {
 impl Arm {
     async fn start(members: u8) -> Arm {
         let env = Env::system();
-        let settings = Settings { ready_within: WITHIN, ..Settings::new(members) };
-        let cluster = Cluster::start(settings, env.clone()).await.expect("the brokers start");
+        let settings = ClusterOptions { ready_within: WITHIN, ..ClusterOptions::new(members) };
+        let cluster = EmbeddedCluster::start(settings, env.clone()).await.expect("the brokers start");
         let access = cluster.access();
         let base = async || access.connect_options().await.expect("credentials");
-        let options = Options { connect_within: WITHIN, ..Options::named("contract") };
+        let options = ConnectionOptions { connect_within: WITHIN, ..ConnectionOptions::named("contract") };
         let jetstream = Jetstream::connect(env.clone(), access.urls(), base().await, options).await.expect("connected");
         let admin =
             eventually(&env, "the arm's own connection", || async { base().await.connect(access.urls()).await.ok() })
@@ -71,10 +71,10 @@ pub(crate) fn refused_though_stored(case: &str, run: Case) {
     in_memory(case, run, false, |store, env| {
         let refusals = [Fault::Refused, Fault::RefusedAsNewer];
         let mut refusals = refusals.into_iter().cycle();
-        Faulty::new(store, env, move |call| {
+        FaultyStore::new(store, env, move |call| {
             // Leases recognise their own writes by the content.
             let recognised = call.named || call.bucket.ends_with("_leases") || call.bucket.ends_with("_duties");
-            if call.verb == Verb::Put && recognised && !answers_at_once() {
+            if call.verb == BucketVerb::Put && recognised && !answers_at_once() {
                 refusals.next().expect("they go round")
             } else {
                 Fault::None
@@ -83,11 +83,11 @@ pub(crate) fn refused_though_stored(case: &str, run: Case) {
     });
 }
 
-fn in_memory<S: Store>(case: &str, run: Case, counts: bool, decorated: impl FnOnce(Memory, Env) -> S) {
+fn in_memory<S: Store>(case: &str, run: Case, counts: bool, decorated: impl FnOnce(MemoryStore, Env) -> S) {
     let env = Env::system();
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
-        let store = AnyStore::new(decorated(Memory::new(env.clone()), env.clone()));
+        let store = AnyStore::new(decorated(MemoryStore::new(env.clone()), env.clone()));
         run(Fixture { env, store, prefix: case.to_owned(), replicas: 3, leaps: true, counts }).await;
     });
 }
@@ -97,8 +97,8 @@ pub(crate) fn simulated(case: &str, run: Case) {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
         let env = Env::simulated(1, Env::system().wall());
-        let brokers = Brokers::new(2, 3, env.wall());
-        let store = AnyStore::new(Link::new(&brokers, case, env.clone(), None));
+        let brokers = SimBrokers::new(2, 3, env.wall());
+        let store = AnyStore::new(SimLink::new(&brokers, case, env.clone(), None));
         let _running = engine::tasks::spawn(brokers.clone().run(env.clone()));
         tests::DELIVER.set(Some(Box::new(move || {
             let mut net = brokers.net();
@@ -125,7 +125,7 @@ pub(crate) fn three_brokers(case: &str, run: Case) {
 fn on(arm: &'static OnceCell<Arm>, members: u8, case: &str, run: Case) {
     RUNTIME.block_on(async {
         let arm = arm.get_or_init(|| Arm::start(members)).await;
-        let store = Nats::new(arm.jetstream.clone(), Storage::File);
+        let store = NatsStore::new(arm.jetstream.clone(), StorageType::File);
         let env = arm.jetstream.env().clone();
         run(Fixture {
             env,

@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use engine::coordination::keeper::{Keeper, Lease};
-use engine::lease::{Claim, Leases, Renew};
-use engine::store::nats::Nats;
+use engine::coordination::keeper::{Lease, LeaseKeeper};
+use engine::lease::{LeaseClaim, Leases, RenewAnswer};
+use engine::store::nats::NatsStore;
 use tests::{Brokers, class, eventually, held, terms};
 
 use crate::restored_store::{run, while_stopped};
@@ -15,22 +15,22 @@ use crate::{definite, with_own_brokers};
 const TTL: Duration = Duration::from_secs(3600);
 
 struct Holder {
-    leases: Leases<Nats>,
-    keeper: Keeper<Nats>,
-    presence: engine::lease::Lease,
+    leases: Leases<NatsStore>,
+    keeper: LeaseKeeper<NatsStore>,
+    presence: engine::lease::Tenure,
 }
 
 impl Holder {
     async fn start(brokers: &Brokers) -> Holder {
         let leases = brokers.leases(&brokers.store().await, &brokers.config("bound", TTL)).await;
         leases.bind_seats(TTL * 4).await.expect("a definite answer");
-        let keeper = Keeper::start(brokers.env.clone(), leases.clone(), brokers.env.now(), None);
+        let keeper = LeaseKeeper::start(brokers.env.clone(), leases.clone(), brokers.env.now(), None);
         Holder { presence: held(&leases, &terms(&leases, "node:n1", "n1:1")).await, leases, keeper }
     }
 
-    async fn bind(&self, name: &str) -> Lease<Nats> {
+    async fn bind(&self, name: &str) -> Lease<NatsStore> {
         let claim = Box::pin(self.leases.claim_under(&self.presence, &terms(&self.leases, name, "n1:1"))).await;
-        let Claim::Held(seat) = claim.expect("a definite answer") else { panic!("{name} is held") };
+        let LeaseClaim::Held(seat) = claim.expect("a definite answer") else { panic!("{name} is held") };
         let _extended = self.leases.renew(&seat).await.expect("a definite answer");
         self.keeper.keep(seat, TTL)
     }
@@ -49,7 +49,7 @@ fn one_beat_after_the_store_went_back_ends_the_presence_and_frees_its_seats() {
             run("cp", &[&copy(directory), directory]);
         })
         .await;
-        assert_eq!(definite(brokers, async || leases.renew(&holder.presence).await).await, Renew::Lost);
+        assert_eq!(definite(brokers, async || leases.renew(&holder.presence).await).await, RenewAnswer::Lost);
         assert!(!later.is_held());
         held(leases, &terms(leases, "node:n1", "n1:1")).await;
         held(leases, &terms(leases, "seat:released", "n2:1")).await;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use coordproto::answer::Unknown;
 use engine::env::{Elapsed, Env};
-use engine::jetstream::Kind;
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::jetstream::RequestKind;
+use engine::store::nats::{NatsBucket, NatsStore};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use testbed::{Cut, Network};
@@ -26,7 +26,7 @@ const FLAPS: usize = 20;
 /// Brokers count as settled after this long without a change.
 const SETTLED: Duration = Duration::from_secs(10);
 
-async fn opened(store: &Nats) -> NatsBucket {
+async fn opened(store: &NatsStore) -> NatsBucket {
     let spec = BucketSpec { name: "left".into(), age: None, raise_age: false, replicas: 3 };
     store.open(&spec).await.expect("the bucket opens")
 }
@@ -68,7 +68,7 @@ impl Left {
 }
 
 /// Waits until no consumer is left, and at most `most` of the rest.
-async fn at_rest(brokers: &Brokers, stores: &[&Nats], most: Left) -> Left {
+async fn at_rest(brokers: &Brokers, stores: &[&NatsStore], most: Left) -> Left {
     eventually(&brokers.env, &format!("no consumer is left behind, and of the rest {most:?}"), || async {
         let (consumers, subscriptions) = (brokers.consumers(STREAM).await?, brokers.subscriptions().await?);
         let waiting = stores.iter().map(|store| store.jetstream().stats().in_flight).sum();
@@ -80,7 +80,7 @@ async fn at_rest(brokers: &Brokers, stores: &[&Nats], most: Left) -> Left {
 
 /// Like [`at_rest`], once the brokers have settled. Members start to serve batched direct gets a second after they get a
 /// stream.
-async fn settled(brokers: &Brokers, stores: &[&Nats]) -> Left {
+async fn settled(brokers: &Brokers, stores: &[&NatsStore]) -> Left {
     let (mut known, mut since) = (at_rest(brokers, stores, Left::MOST).await, brokers.env.now());
     while brokers.env.now().since(since) < SETTLED {
         brokers.env.sleep(Duration::from_millis(100)).await;
@@ -103,15 +103,16 @@ fn drains_that_are_cut_short_leave_nothing_behind() {
         let store = brokers.store().await;
         let bucket = opened(&store).await;
         let keys = (0..LARGE).map(|i| resource(&format!("seat:s{i:04}")));
-        let puts = keys.map(async |seat| bucket.put(seat.key(), Write::Value("v".into()), Expect::Any).await);
+        let puts =
+            keys.map(async |seat| bucket.put(seat.key(), WriteContent::Value("v".into()), ExpectedRevision::Any).await);
         for put in stream::iter(puts).buffered(256).collect::<Vec<_>>().await {
-            assert!(matches!(put.expect("nothing is failing"), Put::Stored(_)));
+            assert!(matches!(put.expect("nothing is failing"), PutAnswer::Stored(_)));
         }
         assert_eq!(definite(brokers, async || seats(&bucket, &ReadConsistency::Leader).await).await, LARGE);
         let baseline = settled(brokers, &[&store]).await;
         // Every listing that finishes in time lowers this estimate.
         let mut one = Duration::from_secs(1);
-        let pulls = || store.jetstream().stats().of(Kind::ConsumerNext);
+        let pulls = || store.jetstream().stats().of(RequestKind::ConsumerNext);
         let (before, mut cut) = (pulls(), 0);
         for _ in 0..CANCELLED * BEGUN_FOR_ONE {
             // A handle that has listed before would use its mirror.
@@ -150,8 +151,11 @@ fn listings_finished_cancelled_or_cut_off_leave_nothing_behind() {
         let (bucket, cut_off) = (opened(&store).await, opened(&through).await);
         for i in 0..SEATS {
             let key = resource(&format!("seat:s{i:02}")).key().clone();
-            let put = bucket.put(&key, Write::Value("v".into()), Expect::Any).await.expect("nothing is failing");
-            assert!(matches!(put, Put::Stored(_)));
+            let put = bucket
+                .put(&key, WriteContent::Value("v".into()), ExpectedRevision::Any)
+                .await
+                .expect("nothing is failing");
+            assert!(matches!(put, PutAnswer::Stored(_)));
         }
         let barrier = definite(brokers, async || bucket.barrier(bucket.deadline()).await).await;
         let strategies = [ReadConsistency::Leader, ReadConsistency::Quorum(barrier)];

@@ -9,9 +9,9 @@ use coordproto::key::Key;
 use coordproto::slot::BUDGETS;
 use coordproto::window::{Windows, Zone};
 use engine::env::Instant;
-use engine::slots::Settings;
+use engine::slots::BucketSettings;
 use engine::slots::budgets::{Budgets, Caps};
-use engine::store::{Bucket, Expect, Store, Write};
+use engine::store::{Bucket, ExpectedRevision, Store, WriteContent};
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jiff::Timestamp;
@@ -54,7 +54,7 @@ fn windows() -> Windows {
 
 impl Node {
     /// Runs until the end, or until the process is killed.
-    async fn run(&self, brokers: &Brokers, settings: &Settings, index: usize, over: &AtomicBool) {
+    async fn run(&self, brokers: &Brokers, settings: &BucketSettings, index: usize, over: &AtomicBool) {
         let env = &brokers.env;
         let budgets = Budgets::open(&brokers.store().await, settings).await.expect("the bucket opens");
         let mut open = FuturesUnordered::new();
@@ -96,7 +96,7 @@ fn stand_still(time: Duration) {
 }
 
 /// Injects every fault in turn. Returns the times without a leader.
-async fn faults(brokers: &Brokers, settings: &Settings, nodes: &[Node]) -> Vec<(Instant, Instant)> {
+async fn faults(brokers: &Brokers, settings: &BucketSettings, nodes: &[Node]) -> Vec<(Instant, Instant)> {
     let (env, stream) = (&brokers.env, format!("KV_{}_budgets", settings.prefix));
     let probe = brokers.store().await.open(&settings.spec(&BUDGETS)).await.expect("the bucket opens");
     let key = Key::parse("probe").expect("a key");
@@ -115,7 +115,7 @@ async fn faults(brokers: &Brokers, settings: &Settings, nodes: &[Node]) -> Vec<(
     };
     let elected = async |began: Instant| {
         let _stored = definite(brokers, async || {
-            let written = probe.put(&key, Write::Value("x".into()), Expect::Any).await;
+            let written = probe.put(&key, WriteContent::Value("x".into()), ExpectedRevision::Any).await;
             written.map_err(|error| error.unknown().cloned().expect("a small value"))
         })
         .await;

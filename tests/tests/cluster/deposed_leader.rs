@@ -8,13 +8,13 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use coordproto::answer::{Error, Landing, Unknown};
-use coordproto::record::budget::Scope;
-use coordproto::record::config::{Origin, Proposal};
+use coordproto::record::budget::BudgetScope;
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
 use coordproto::window::{Windows, Zone};
-use engine::slots::Settings;
+use engine::slots::BucketSettings;
 use engine::slots::budgets::{Budgets, Caps, ChargeError};
-use engine::slots::config::{Activation, Activations, Payload};
-use engine::store::nats::Nats;
+use engine::slots::config::{ActivationAnswer, Activations, RevisionBody};
+use engine::store::nats::NatsStore;
 use futures_util::future::{join, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jiff::Timestamp;
@@ -54,8 +54,8 @@ struct Load<'a> {
 }
 
 struct Node {
-    budgets: Budgets<Nats>,
-    config: Activations<Nats>,
+    budgets: Budgets<NatsStore>,
+    config: Activations<NatsStore>,
     acknowledged: Cell<u64>,
 }
 
@@ -72,7 +72,7 @@ fn count(of: &Cell<u64>) -> u64 {
 }
 
 impl<'a> Load<'a> {
-    async fn open(brokers: &'a Brokers, budgets: &Settings, config: &Settings) -> Load<'a> {
+    async fn open(brokers: &'a Brokers, budgets: &BucketSettings, config: &BucketSettings) -> Load<'a> {
         let mut nodes = Vec::new();
         for member in brokers.members().iter().cycle().take(NODES) {
             let store = brokers.store_at(member).await;
@@ -147,13 +147,17 @@ impl<'a> Load<'a> {
                 self.current.borrow_mut().extend(expect.clone());
                 let revision = format!("r{}", count(&self.activations));
                 let (author, author_kind, source) = (format!("n{index}"), "node".into(), "seed".into());
-                let origin = Origin { author, author_kind, source, created_at: now() };
-                let proposal = Proposal { expect_absent: expect.is_none(), expect, ..Proposal::new(&revision, origin) };
+                let origin = RevisionOrigin { author, author_kind, source, created_at: now() };
+                let proposal = ActivationProposal {
+                    expect_absent: expect.is_none(),
+                    expect,
+                    ..ActivationProposal::new(&revision, origin)
+                };
                 match config.activate(&proposal, revision.clone().into(), now()).await {
-                    Ok(Activation::Activated(target)) => {
+                    Ok(ActivationAnswer::Activated(target)) => {
                         self.current.borrow_mut().insert(target.revision);
                     }
-                    Ok(Activation::Conflict(target)) => {
+                    Ok(ActivationAnswer::Conflict(target)) => {
                         self.current.borrow_mut().insert(target.revision);
                         self.refused.borrow_mut().insert(revision);
                     }
@@ -178,12 +182,12 @@ impl<'a> Load<'a> {
         };
         eventually(&self.brokers.env, "the current revision is read", || async {
             match read().await.ok()? {
-                (Payload::Body(body), revision) => {
+                (RevisionBody::Body(body), revision) => {
                     let _: () = assert_eq!(body, revision);
                     Some(())
                 }
                 // The unknown activation was stored meanwhile.
-                (Payload::NotCurrent(_), _) => None,
+                (RevisionBody::NotCurrent(_), _) => None,
             }
         })
         .await;
@@ -193,10 +197,11 @@ impl<'a> Load<'a> {
     async fn settle(self) {
         let budgets = &self.nodes[0].budgets;
         let usage = definite(self.brokers, async || budgets.usage(&windows()).await).await;
-        let spent = |scope: &Scope| usage.iter().find(|(of, _)| of == scope).map_or(0, |(_, usage)| usage.day.spent);
-        let seats: Vec<u64> = (0..NODES).map(|node| spent(&Scope::Seat(format!("s{node}").into()))).collect();
+        let spent =
+            |scope: &BudgetScope| usage.iter().find(|(of, _)| of == scope).map_or(0, |(_, usage)| usage.day.spent);
+        let seats: Vec<u64> = (0..NODES).map(|node| spent(&BudgetScope::Seat(format!("s{node}").into()))).collect();
         let (charges, acknowledged) = (self.charges.get(), self.acknowledged.get());
-        println!("{charges} charges, {} unknown; {} tokens", charges - acknowledged, spent(&Scope::Org));
+        println!("{charges} charges, {} unknown; {} tokens", charges - acknowledged, spent(&BudgetScope::Org));
         let (current, refused) = (self.current.into_inner(), self.refused.into_inner());
         println!(
             "{} activations, {} current, {} refused, {} unknown",
@@ -205,7 +210,7 @@ impl<'a> Load<'a> {
             refused.len(),
             self.unknown_activations.get()
         );
-        assert_eq!(self.account.into_inner().settle(spent(&Scope::Org), &seats), Anomalies::default());
+        assert_eq!(self.account.into_inner().settle(spent(&BudgetScope::Org), &seats), Anomalies::default());
         let both: Vec<&String> = current.intersection(&refused).collect();
         assert!(both.is_empty(), "current, though their activation was refused: {both:?}");
     }
@@ -238,7 +243,7 @@ fn charges_through_a_cut_off_leader_are_exact() {
             members.sort_unstable();
             members
         };
-        let settings = |prefix: String| Settings { replicas: 3, ..brokers.settings(&prefix) };
+        let settings = |prefix: String| BucketSettings { replicas: 3, ..brokers.settings(&prefix) };
         let store = brokers.store().await;
         let budgets = settings("parted".into());
         Budgets::open(&store, &budgets).await.expect("the bucket opens");

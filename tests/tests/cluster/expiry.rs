@@ -6,11 +6,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::api::requests::StreamConfig;
+use coordproto::jetstream::requests::StreamConfig;
 use engine::env::Instant;
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Release, Renew};
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, Refusal, ReleaseAnswer, RenewAnswer, Tenure};
 use engine::store::ReadConsistency;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::future::{join, join_all};
 use tests::{Brokers, class, eventually, held, refused, resource, terms};
 
@@ -28,13 +28,13 @@ fn one_of_each(ttl: Duration) -> [(&'static str, Duration); 4] {
     [("seat:full", ttl), ("seat:short", short), ("node:full", ttl), ("worker:duty", ttl)]
 }
 
-async fn open(brokers: &Brokers, prefix: &str, ttl: Duration) -> Leases<Nats> {
+async fn open(brokers: &Brokers, prefix: &str, ttl: Duration) -> Leases<NatsStore> {
     brokers.leases(&brokers.store().await, &brokers.config(prefix, ttl)).await
 }
 
 /// A lease whose holder has stopped.
 struct Dead {
-    lease: Lease,
+    lease: Tenure,
     ttl: Duration,
     /// When the lease has lapsed at the latest, without the slack: one TTL after the broker's acknowledgement.
     lapses: Instant,
@@ -42,19 +42,19 @@ struct Dead {
 
 impl Dead {
     /// A lease whose holder just got the acknowledgement.
-    fn now(brokers: &Brokers, lease: Lease, ttl: Duration) -> Dead {
+    fn now(brokers: &Brokers, lease: Tenure, ttl: Duration) -> Dead {
         Dead { lease, ttl, lapses: brokers.env.now() + ttl }
     }
 
     /// Claims until granted. Fails if that is before the holder's bound, or after TTL plus slack. Also counts the refusals.
-    async fn inherited(&self, brokers: &Brokers, leases: &Leases<Nats>, heir: &LeaseRequest) -> (Lease, u32) {
+    async fn inherited(&self, brokers: &Brokers, leases: &Leases<NatsStore>, heir: &LeaseRequest) -> (Tenure, u32) {
         let (refusals, name, ttl) = (Cell::new(0), &heir.resource, self.ttl);
         let since = |at: Instant| at.since(self.lease.confirmed());
         let granted = eventually(&brokers.env, "the dead holder's lease is granted", || async {
             let asked = brokers.env.now();
             match leases.claim(heir).await {
-                Ok(Claim::Held(lease)) => return Some(lease),
-                Ok(Claim::Refused(Refusal::Held { by, .. })) => assert_eq!(by, self.lease.owner()),
+                Ok(LeaseClaim::Held(lease)) => return Some(lease),
+                Ok(LeaseClaim::Refused(Refusal::Held { by, .. })) => assert_eq!(by, self.lease.owner()),
                 // During a leader election there is no reply.
                 Err(Error::Unknown(_)) => return None,
                 Err(Error::BadArgument(error)) => panic!("{error}"),
@@ -84,8 +84,8 @@ fn a_dead_holders_lease_is_granted_at_its_ttl_and_not_before() {
                 let ask = |owner: &str| LeaseRequest::new(resource(&name), owner, ttl);
                 let dead = Dead::now(brokers, held(&leases, &ask("n1:1")).await, ttl);
                 let (_, refusals) = dead.inherited(brokers, &leases, &ask("n2:1")).await;
-                assert_eq!(leases.renew(&dead.lease).await.unwrap(), Renew::Lost, "{name}");
-                assert_eq!(leases.release(&dead.lease).await.unwrap(), Release::NotHeld, "{name}");
+                assert_eq!(leases.renew(&dead.lease).await.unwrap(), RenewAnswer::Lost, "{name}");
+                assert_eq!(leases.release(&dead.lease).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
                 if refusals > 0 {
                     return;
                 }
@@ -168,13 +168,13 @@ fn a_release_of_a_lapsed_lease_touches_nothing() {
             };
             let (taken, alone) = (name.to_owned(), format!("{name}-alone"));
             let (former, lapsed) = Box::pin(join(lapse(&taken, "n1:1"), lapse(&alone, "n1:1"))).await;
-            assert_eq!(leases.release(&lapsed).await.unwrap(), Release::NotHeld, "{alone}");
+            assert_eq!(leases.release(&lapsed).await.unwrap(), ReleaseAnswer::NotHeld, "{alone}");
             assert_eq!(leases.get(&resource(&alone)).await.unwrap(), None, "{alone}");
             // The peer's lease also lapses, and then there is nothing left to compare.
             for _ in 0..ATTEMPTS {
                 let peers = held(&leases, &LeaseRequest::new(resource(&taken), "n2:1", ttl)).await;
                 let before = leases.get(&resource(&taken)).await.unwrap();
-                assert_eq!(leases.release(&former).await.unwrap(), Release::NotHeld, "{taken}");
+                assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::NotHeld, "{taken}");
                 let after = leases.get(&resource(&taken)).await.unwrap();
                 if brokers.env.now() < peers.good_until() {
                     assert!(before.is_some(), "{taken}: the peer holds it");
@@ -207,9 +207,9 @@ fn a_record_that_outlives_its_ttl_is_lost_to_its_holder_and_free_for_the_next() 
             let peer = terms(&leases, &name, "n2:1");
             refused(&leases, &peer).await;
             if end == "renew" {
-                assert_eq!(leases.renew(&former).await.unwrap(), Renew::Lost);
+                assert_eq!(leases.renew(&former).await.unwrap(), RenewAnswer::Lost);
             } else {
-                assert_eq!(leases.release(&former).await.unwrap(), Release::NotHeld);
+                assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::NotHeld);
             }
             assert!(held(&leases, &peer).await.epoch() > former.epoch(), "{name}");
         }
@@ -234,16 +234,16 @@ fn a_twin_of_the_same_node_id_renews_nothing() {
                 // The lease may have lapsed before this answer.
                 continue;
             }
-            let Claim::Refused(told) = told else { panic!("{name}: granted to a twin of its holder") };
+            let LeaseClaim::Refused(told) = told else { panic!("{name}: granted to a twin of its holder") };
             assert_eq!(told, Refusal::Held { by: "n1:5eed".to_owned(), epoch: Some(epoch) });
-            assert_eq!(renewed, Renew::Extended, "the refusal changed nothing");
+            assert_eq!(renewed, RenewAnswer::Extended, "the refusal changed nothing");
             let (twins, _) = own.inherited(brokers, &twin, &mine).await;
-            assert_eq!(first.renew(&own.lease).await.unwrap(), Renew::Lost, "a node id alone renews nothing");
-            assert_eq!(first.release(&own.lease).await.unwrap(), Release::NotHeld);
+            assert_eq!(first.renew(&own.lease).await.unwrap(), RenewAnswer::Lost, "a node id alone renews nothing");
+            assert_eq!(first.release(&own.lease).await.unwrap(), ReleaseAnswer::NotHeld);
             let until = twins.good_until();
             let answer = twin.renew(&twins).await.unwrap();
             if brokers.env.now() < until {
-                assert_eq!(answer, Renew::Extended);
+                assert_eq!(answer, RenewAnswer::Extended);
                 return;
             }
         }
@@ -261,10 +261,10 @@ fn a_holder_that_stood_still_is_never_given_a_lease_of_the_past() {
         let stalls = stalls.map(async |(point, name)| {
             let ask = terms(&leases, &name, "n1:1");
             let claim = stalling(brokers, point, ttl * 2, leases.claim(&ask)).await.expect("a definite answer");
-            let Claim::Held(lease) = claim else { panic!("{name}: nobody else claims it") };
+            let LeaseClaim::Held(lease) = claim else { panic!("{name}: nobody else claims it") };
             assert!(brokers.env.now() < lease.good_until(), "{name}, stalled at step {point} of a claim");
             let renewal = stalling(brokers, point, ttl * 2, leases.renew(&lease)).await.expect("a definite answer");
-            if renewal == Renew::Extended {
+            if renewal == RenewAnswer::Extended {
                 assert!(brokers.env.now() < lease.good_until(), "{name}, stalled at step {point} of a renewal");
             }
         });

@@ -3,9 +3,9 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use engine::lease::{Lease, Leases, Renew};
+use engine::lease::{Leases, RenewAnswer, Tenure};
 use engine::store::ReadConsistency;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::future::{join, join_all};
 use tests::{Brokers, class, held, terms};
 
@@ -24,18 +24,18 @@ const SPREAD: Duration = Duration::from_millis(280);
 const ATTEMPTS: usize = 5;
 
 /// Renews a lease as late as its holder may. Returns whether every renewal came in time.
-async fn renew_late(brokers: &Brokers, leases: &Leases<Nats>, lease: &Lease) -> bool {
+async fn renew_late(brokers: &Brokers, leases: &Leases<NatsStore>, lease: &Tenure) -> bool {
     for _ in 0..RENEWALS {
         let (env, until) = (&brokers.env, lease.good_until());
         let early = LATEST + env.jitter(SPREAD);
         env.sleep(until.since(env.now()).saturating_sub(early)).await;
         let answer = leases.renew(lease).await.expect("nothing is failing");
         // Only an answer in time proves that the broker got the renewal in time.
-        let in_time = if answer == Renew::Extended { until + MARGIN } else { until };
+        let in_time = if answer == RenewAnswer::Extended { until + MARGIN } else { until };
         if env.now() >= in_time {
             return false;
         }
-        assert_eq!(answer, Renew::Extended, "{}: lost before its time", lease.resource());
+        assert_eq!(answer, RenewAnswer::Extended, "{}: lost before its time", lease.resource());
     }
     true
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use engine::store::{Bucket, BucketSpec, Expect, Put, Store, Write};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
 use futures_util::future::join_all;
 use tests::{eventually, resource};
 
@@ -30,10 +30,10 @@ fn leaderless_stream_does_not_delay_reads_of_others() {
             let healthy = store.open(&spec("healthy", 3)).await.expect("the bucket opens");
             for bucket in [&single, &healthy] {
                 let written = definite(brokers, async || {
-                    let put = bucket.put(&key, Write::Value("v".into()), Expect::Any).await;
+                    let put = bucket.put(&key, WriteContent::Value("v".into()), ExpectedRevision::Any).await;
                     put.map_err(|error| error.unknown().cloned().expect("a small value"))
                 });
-                assert!(matches!(written.await, Put::Stored(_)));
+                assert!(matches!(written.await, PutAnswer::Stored(_)));
             }
             brokers.lead("KV_healthy", other).await;
             if frozen { only.pause().await } else { only.kill().await }.expect("ended");

@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::Unknown;
-use coordproto::api;
-use coordproto::key::{Filter, Key};
+use coordproto::jetstream as api;
+use coordproto::key::{Key, KeyFilter};
 use coordproto::listing::prove;
 use coordproto::slot::LEASES;
-use engine::broker::Member;
-use engine::jetstream::Write as Foreign;
-use engine::lease::Claim;
+use engine::broker::ClusterMember;
+use engine::jetstream::PublishOptions;
+use engine::lease::LeaseClaim;
 use engine::store::nats::NatsBucket;
-use engine::store::{Bucket, BucketSpec, Copy, Expect, Put, ReadConsistency, Store, Write};
+use engine::store::{BatchRead, Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, StreamExt};
 use tests::{class, eventually, resource, terms, watch};
@@ -33,17 +33,20 @@ fn what_nobody_here_writes_is_not_listed() {
         let bucket = store.open(&spec).await.expect("it opens");
         let own = ["seat:a", "seat:team.lead", "node:n1"].map(|name| resource(name).key().clone());
         for key in &own {
-            let put = bucket.put(key, Write::Value("v".into()), Expect::At(0)).await.expect("a definite answer");
-            assert!(matches!(put, Put::Stored(_)));
+            let put = bucket
+                .put(key, WriteContent::Value("v".into()), ExpectedRevision::At(0))
+                .await
+                .expect("a definite answer");
+            assert!(matches!(put, PutAnswer::Stored(_)));
         }
         for raw in ["seat.a=b", "seat.=", "seat.x=zz.y", "seat.b/c", "==", "other.=41="] {
             let by = brokers.env.now() + Duration::from_secs(5);
-            let put = store.jetstream().put(&format!("$KV.foreign.{raw}"), Foreign::at(0), "v".into(), by).await;
-            assert!(matches!(put.expect("a definite answer"), api::Put::Stored { .. }), "{raw}");
+            let put = store.jetstream().put(&format!("$KV.foreign.{raw}"), PublishOptions::at(0), "v".into(), by).await;
+            assert!(matches!(put.expect("a definite answer"), api::PublishVerdict::Stored { .. }), "{raw}");
         }
         let barrier = bucket.barrier(bucket.deadline()).await.expect("a definite answer");
         for certified in [ReadConsistency::Leader, ReadConsistency::Quorum(barrier)] {
-            for (filter, want) in [(class("seat").filter(), &own[..2]), (Filter::every(), &own[..])] {
+            for (filter, want) in [(class("seat").filter(), &own[..2]), (KeyFilter::every(), &own[..])] {
                 let listing = bucket.list(&filter, &certified, bucket.deadline()).await.expect("nothing is failing");
                 let listed: HashSet<Key> = listing.entries.into_iter().map(|(key, _)| key).collect();
                 assert_eq!(listed, want.iter().cloned().collect(), "{filter} {certified:?}");
@@ -58,12 +61,12 @@ fn what_nobody_here_writes_is_not_listed() {
 fn a_member_that_speaks_in_the_leaders_name_certifies_no_listing() {
     with_own_brokers(3, async |brokers| {
         let env = &brokers.env;
-        let opened = async |member: &Member, spec: &BucketSpec| {
+        let opened = async |member: &ClusterMember, spec: &BucketSpec| {
             brokers.store_at(member).await.open(spec).await.expect("the bucket opens")
         };
         let put = async |bucket: &NatsBucket, name: &str| {
-            let put = bucket.put(resource(name).key(), Write::Value("v".into()), Expect::Any).await;
-            assert!(matches!(put.expect("a definite answer"), Put::Stored(_)));
+            let put = bucket.put(resource(name).key(), WriteContent::Value("v".into()), ExpectedRevision::Any).await;
+            assert!(matches!(put.expect("a definite answer"), PutAnswer::Stored(_)));
         };
         let mut young = 0;
         // The intended leader is random for every stream. A stream that it really leads is useless here.
@@ -140,8 +143,8 @@ fn a_member_that_catches_up_hides_no_key() {
         let noise: Bytes = (0..25_000).flat_map(|_| env.random().to_le_bytes()).collect();
         let put = async |class: &str, n: usize, value: Bytes| {
             let name = resource(&format!("{class}:{n:03}"));
-            let put = writer.put(name.key(), Write::Value(value), Expect::Any).await;
-            assert!(matches!(put.expect("a definite answer"), Put::Stored(_)));
+            let put = writer.put(name.key(), WriteContent::Value(value), ExpectedRevision::Any).await;
+            assert!(matches!(put.expect("a definite answer"), PutAnswer::Stored(_)));
         };
         let overwrite = async || {
             for (class, keys, value) in [("node", 100, &noise), ("seat", SEATS, &"v".into()), ("worker", 100, &noise)] {
@@ -159,7 +162,7 @@ fn a_member_that_catches_up_hides_no_key() {
             brokers.lead("KV_caught", leader).await;
             let barrier = writer.barrier(writer.deadline()).await.expect("a definite answer");
             eventually(env, "the member holds the barrier", || async {
-                let Ok(Copy::Whole(held)) = near.copy(&[barrier.key.as_str()], near.deadline()).await else {
+                let Ok(BatchRead::Whole(held)) = near.read_batch(&[barrier.key.as_str()], near.deadline()).await else {
                     return None;
                 };
                 held.entries.iter().any(|(_, version)| version.revision >= barrier.revision).then_some(())
@@ -167,7 +170,7 @@ fn a_member_that_catches_up_hides_no_key() {
             .await;
             links.cut(&[testbed::Cut::closed(&[away.name()])]);
             overwrite().await;
-            let newest = writer.standing(writer.deadline()).await.expect("a definite answer").last_seq;
+            let newest = writer.stream_state(writer.deadline()).await.expect("a definite answer").last_seq;
             // On loopback, the member can catch up between two looks. Each further round gives it a slower link.
             links.set_round_trip_of(away.name(), Duration::from_millis(20) * round);
             links.heal_all();
@@ -176,8 +179,8 @@ fn a_member_that_catches_up_hides_no_key() {
             let look = || async {
                 let names = [seats.as_str(), barrier.key.as_str()];
                 let mut behind = false;
-                for copy in join_all((0..16).map(|_| near.copy(&names, near.deadline()))).await {
-                    let Ok(Copy::Whole(held)) = copy else { return None };
+                for copy in join_all((0..16).map(|_| near.read_batch(&names, near.deadline()))).await {
+                    let Ok(BatchRead::Whole(held)) = copy else { return None };
                     let proved = prove(&held.entries, &barrier.key, barrier.revision).is_ok();
                     behind |= held.last_seq.is_none_or(|last| last < newest);
                     if proved && held.entries.len() <= SEATS {
@@ -230,7 +233,9 @@ fn a_watch_goes_on_or_ends_when_the_leader_changes() {
             })
             .await;
             let ask = terms(&leases, &format!("seat:s{round}"), "n1:1");
-            let Claim::Held(lease) = claimed(brokers, &leases, &ask).await else { panic!("nobody else claims it") };
+            let LeaseClaim::Held(lease) = claimed(brokers, &leases, &ask).await else {
+                panic!("nobody else claims it")
+            };
             let news = async {
                 while open.changes.next().await?.0 != *lease.resource().key() {}
                 Ok::<_, Unknown>(())

@@ -29,8 +29,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
-use engine::broker::Settings;
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Renew};
+use engine::broker::ClusterOptions;
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, RenewAnswer, Tenure};
 use engine::store::Store;
 use testbed::Network;
 use tests::Brokers;
@@ -58,16 +58,16 @@ fn on_shared_brokers(test: impl AsyncFnOnce(&'static Brokers)) {
 
 /// Runs a test with faults on its own brokers.
 fn with_own_brokers(members: u8, test: impl AsyncFnOnce(&Brokers)) {
-    with_own_settings(Settings::new(members), 1, test);
+    with_own_settings(ClusterOptions::new(members), 1, test);
 }
 
 /// Like [`with_own_brokers`], for a test that writes without a pause. It counts as two tests.
 fn with_busy_brokers(members: u8, test: impl AsyncFnOnce(&Brokers)) {
-    with_own_settings(Settings::new(members), 2, test);
+    with_own_settings(ClusterOptions::new(members), 2, test);
 }
 
 /// Like [`with_own_brokers`], with these broker settings. Takes this many permits.
-fn with_own_settings(settings: Settings, permits: u32, test: impl AsyncFnOnce(&Brokers)) {
+fn with_own_settings(settings: ClusterOptions, permits: u32, test: impl AsyncFnOnce(&Brokers)) {
     Runtime::new().expect("a runtime").block_on(async {
         let _permits = TEST_PERMITS.acquire_many(permits).await;
         let brokers = Brokers::start_with(settings).await;
@@ -96,7 +96,7 @@ async fn definite<T>(brokers: &Brokers, ask: impl AsyncFn() -> Result<T, Unknown
     }
 }
 
-async fn claimed(brokers: &Brokers, leases: &Leases<impl Store>, ask: &LeaseRequest) -> Claim {
+async fn claimed(brokers: &Brokers, leases: &Leases<impl Store>, ask: &LeaseRequest) -> LeaseClaim {
     definite(brokers, async || match leases.claim(ask).await {
         Ok(claim) => Ok(claim),
         Err(Error::Unknown(unknown)) => Err(unknown),
@@ -106,21 +106,21 @@ async fn claimed(brokers: &Brokers, leases: &Leases<impl Store>, ask: &LeaseRequ
 }
 
 /// Renews a lease without competitors, and claims it again if the renewal came too late.
-async fn still_held(brokers: &Brokers, leases: &Leases<impl Store>, lease: Lease) -> Lease {
+async fn still_held(brokers: &Brokers, leases: &Leases<impl Store>, lease: Tenure) -> Tenure {
     let until = lease.good_until();
     let (answer, lease) = renewed(brokers, leases, lease).await;
-    if answer == Renew::Extended {
+    if answer == RenewAnswer::Extended {
         return lease;
     }
     assert!(brokers.env.now() >= until, "{}: lost before its time", lease.resource());
     let ask = LeaseRequest::new(lease.resource().clone(), lease.owner(), leases.lease_ttl());
     match claimed(brokers, leases, &ask).await {
-        Claim::Held(lease) => lease,
-        Claim::Refused(refusal) => panic!("{}: nobody else claims it: {refusal}", lease.resource()),
+        LeaseClaim::Held(lease) => lease,
+        LeaseClaim::Refused(refusal) => panic!("{}: nobody else claims it: {refusal}", lease.resource()),
     }
 }
 
-async fn renewed(brokers: &Brokers, leases: &Leases<impl Store>, lease: Lease) -> (Renew, Lease) {
+async fn renewed(brokers: &Brokers, leases: &Leases<impl Store>, lease: Tenure) -> (RenewAnswer, Tenure) {
     let answer = definite(brokers, async || leases.renew(&lease).await).await;
     (answer, lease)
 }

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use coordproto::key::Key;
-use engine::store::counting::Counting;
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{Bucket, BucketSpec, Expect, Put, Store, Write};
+use engine::store::counting::CountingStore;
+use engine::store::nats::{NatsBucket, NatsStore};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
 use futures_util::future::join_all;
 use tests::{Brokers, eventually, list, resource};
 
@@ -19,21 +19,23 @@ fn spec(replicas: u8) -> BucketSpec {
 
 async fn fill(bucket: &NatsBucket, value: &'static str) {
     let keys: Vec<Key> = (0..KEYS).map(|n| resource(&format!("seat:{n:02}")).key().clone()).collect();
-    for put in join_all(keys.iter().map(|key| bucket.put(key, Write::Value(value.into()), Expect::Any))).await {
-        assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+    for put in
+        join_all(keys.iter().map(|key| bucket.put(key, WriteContent::Value(value.into()), ExpectedRevision::Any))).await
+    {
+        assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
     }
 }
 
 /// A process that lists, with its own connection.
 struct Reader {
-    counting: Counting<Nats>,
-    bucket: Counting<NatsBucket>,
+    counting: CountingStore<NatsStore>,
+    bucket: CountingStore<NatsBucket>,
 }
 
 impl Reader {
     /// Lists until its mirror answers.
     async fn mirroring(brokers: &Brokers, spec: &BucketSpec, value: &str) -> Reader {
-        let counting = Counting::new(brokers.store().await);
+        let counting = CountingStore::new(brokers.store().await);
         let reader = Reader { bucket: counting.open(spec).await.expect("the bucket opens"), counting };
         reader.until_at_rest(brokers, value).await;
         reader
@@ -97,8 +99,8 @@ fn few_changes_of_a_large_bucket_are_read_one_by_one() {
         let bucket = brokers.store().await.open(&spec).await.expect("the bucket opens");
         let put = async |number: usize, value: &'static str| {
             let key = resource(&format!("seat:{number:04}")).key().clone();
-            let put = bucket.put(&key, Write::Value(value.into()), Expect::Any).await;
-            assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+            let put = bucket.put(&key, WriteContent::Value(value.into()), ExpectedRevision::Any).await;
+            assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
         };
         join_all((0..1200).map(|number| put(number, "old"))).await;
         let listed = async || definite(brokers, async || list(&bucket, "seat").await).await;

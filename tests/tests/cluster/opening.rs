@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use coordproto::slot::SLOTS;
-use engine::jetstream::Meter;
+use engine::jetstream::CostMeter;
 use engine::slots::buckets::Buckets;
-use engine::store::{Bucket, BucketSpec, Expect, Put, Store, Write};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
 use futures_util::future::join_all;
 use tests::{eventually, resource};
 
@@ -20,8 +20,9 @@ fn a_bucket_takes_writes_as_soon_as_it_is_open() {
             let nodes = stores.iter().enumerate().map(async |(n, store)| {
                 let bucket = store.open(&spec).await.expect("the bucket opens");
                 let key = resource(&format!("seat:n{n}")).key().clone();
-                let put = bucket.put(&key, Write::Value(Bytes::from_static(b"1")), Expect::At(0)).await;
-                assert!(matches!(put.expect("a definite answer"), Put::Stored(_)));
+                let put =
+                    bucket.put(&key, WriteContent::Value(Bytes::from_static(b"1")), ExpectedRevision::At(0)).await;
+                assert!(matches!(put.expect("a definite answer"), PutAnswer::Stored(_)));
             });
             join_all(nodes).await;
             assert!(stores[0].delete(&spec.name).await.expect("nothing is failing"));
@@ -38,7 +39,7 @@ fn a_fleet_opens_every_bucket_at_boot() {
         let settings = brokers.settings("fleet");
         let boot = async |store| {
             let began = brokers.env.now();
-            let (shared, cost) = Meter::measure(Buckets::open(&brokers.env, store, &settings)).await;
+            let (shared, cost) = CostMeter::measure(Buckets::open(&brokers.env, store, &settings)).await;
             let shared = shared.expect("every bucket opens");
             let took = brokers.env.now().since(began);
             println!(

@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Release, Renew};
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, Refusal, ReleaseAnswer, RenewAnswer, Tenure};
 use engine::store::ReadConsistency;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::future::join_all;
 use tests::{Brokers, class, held, refused, resource, terms};
 
@@ -16,7 +16,7 @@ use crate::{claimed, definite, renewed, with_own_brokers};
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Calls every verb at once, for a held lease and for free resources.
-async fn every_verb_is_unknown(brokers: &Brokers, leases: &Leases<Nats>, lease: &Lease) {
+async fn every_verb_is_unknown(brokers: &Brokers, leases: &Leases<NatsStore>, lease: &Tenure) {
     let no = |unknown: Option<Unknown>, what: &str| println!("{what}: {}", unknown.expect("unknown"));
     let began = brokers.env.now();
     let claim = async {
@@ -67,7 +67,7 @@ fn an_outage_of_every_broker_is_unknown_and_afterwards_no_epoch_comes_twice() {
         let ttl = Duration::from_secs(3);
         let short = brokers.leases(&store, &brokers.config("short", ttl)).await;
         let long = brokers.leases(&store, &brokers.config("long", Duration::from_secs(600))).await;
-        let hold = async |leases: &Leases<Nats>, names: Vec<String>| {
+        let hold = async |leases: &Leases<NatsStore>, names: Vec<String>| {
             let asks: Vec<LeaseRequest> =
                 names.iter().map(|name| LeaseRequest::new(resource(name), "n1:1", leases.lease_ttl())).collect();
             join_all(asks.iter().map(|ask| held(leases, ask))).await
@@ -84,16 +84,16 @@ fn an_outage_of_every_broker_is_unknown_and_afterwards_no_epoch_comes_twice() {
         every_verb_is_unknown(brokers, &long, &released[0]).await;
         join_all(brokers.members().iter().map(async |member| member.kill().await.expect("killed"))).await;
         every_verb_is_unknown(brokers, &long, &released[1]).await;
-        let last = ending.iter().map(Lease::good_until).max().expect("some");
+        let last = ending.iter().map(Tenure::good_until).max().expect("some");
         brokers.env.sleep_until(last).await;
         brokers.start_the_rest().await;
 
         // Leases with a TTL shorter than the outage. The holder first renews at the revision that it knows.
         let lost = ending.into_iter().map(async |lease| {
             let (answer, lease) = renewed(brokers, &short, lease).await;
-            assert_eq!(answer, Renew::Lost, "{}", lease.resource());
+            assert_eq!(answer, RenewAnswer::Lost, "{}", lease.resource());
             let ask = LeaseRequest::new(lease.resource().clone(), "n1:1", short.lease_ttl());
-            let Claim::Held(again) = claimed(brokers, &short, &ask).await else { panic!("nobody else claims it") };
+            let LeaseClaim::Held(again) = claimed(brokers, &short, &ask).await else { panic!("nobody else claims it") };
             assert!(again.epoch() > lease.epoch(), "{}", lease.resource());
         });
         join_all(lost).await;
@@ -102,18 +102,21 @@ fn an_outage_of_every_broker_is_unknown_and_afterwards_no_epoch_comes_twice() {
         let kept = lasting.into_iter().map(async |lease| {
             let name = lease.resource().name().to_owned();
             let (answer, lease) = renewed(brokers, &long, lease).await;
-            assert_eq!(answer, Renew::Extended, "{name}");
+            assert_eq!(answer, RenewAnswer::Extended, "{name}");
             let view = definite(brokers, async || long.get(lease.resource()).await).await.expect("held");
             assert_eq!((view.owner.as_str(), view.epoch), ("n1:1", lease.epoch()), "{name}");
             let peer = terms(&long, &name, "n2:1");
-            let Claim::Refused(refusal) = claimed(brokers, &long, &peer).await else { panic!("{name} is held") };
+            let LeaseClaim::Refused(refusal) = claimed(brokers, &long, &peer).await else { panic!("{name} is held") };
             assert_eq!(refusal, Refusal::Held { by: "n1:1".to_owned(), epoch: Some(lease.epoch()) });
             let in_doubt = Cell::new(false);
             let release = async || long.release(&lease).await.inspect_err(|_| in_doubt.set(true));
             let told = definite(brokers, release).await;
             // A release without a reply may have been applied. The retry then reports the lease as not held.
-            assert!(told == Release::Released || in_doubt.get() && told == Release::NotHeld, "{name}: {told:?}");
-            let Claim::Held(next) = claimed(brokers, &long, &peer).await else { panic!("{name} was released") };
+            assert!(
+                told == ReleaseAnswer::Released || in_doubt.get() && told == ReleaseAnswer::NotHeld,
+                "{name}: {told:?}"
+            );
+            let LeaseClaim::Held(next) = claimed(brokers, &long, &peer).await else { panic!("{name} was released") };
             assert!(next.epoch() > lease.epoch(), "{name}");
         });
         join_all(kept).await;
@@ -134,14 +137,14 @@ fn what_a_killed_broker_brings_back_is_below_the_fence() {
             let lease = if former.len() % 2 == 0 {
                 lease
             } else {
-                assert_eq!(leases.release(&lease).await.unwrap(), Release::Released);
+                assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
                 held(&leases, &ask).await
             };
             former.push(lease);
         }
         let kept = held(&leases, &terms(&leases, "seat:kept", "n1:1")).await;
         for answer in join_all(former.iter().map(|lease| leases.release(lease))).await {
-            assert_eq!(answer.unwrap(), Release::Released);
+            assert_eq!(answer.unwrap(), ReleaseAnswer::Released);
         }
         brokers.members()[0].kill().await.expect("killed");
         brokers.start_the_rest().await;
@@ -153,19 +156,19 @@ fn what_a_killed_broker_brings_back_is_below_the_fence() {
             let name = lease.resource().name().to_owned();
             let back = definite(brokers, async || leases.get(lease.resource()).await).await;
             let (answer, lease) = renewed(brokers, &leases, lease).await;
-            assert_eq!(answer, Renew::Lost, "{name} came back as {back:?}");
+            assert_eq!(answer, RenewAnswer::Lost, "{name} came back as {back:?}");
             let ask = terms(&leases, &name, "n2:1");
-            let Claim::Held(peers) = claimed(brokers, &leases, &ask).await else { panic!("{name}: {back:?}") };
+            let LeaseClaim::Held(peers) = claimed(brokers, &leases, &ask).await else { panic!("{name}: {back:?}") };
             assert!(peers.epoch() > lease.epoch(), "{name}");
             assert!(back.is_none_or(|back| back.epoch < peers.epoch()), "{name}");
             let before = leases.get(lease.resource()).await.unwrap();
-            assert_eq!(renewed(brokers, &leases, lease.clone()).await.0, Renew::Lost, "{name}");
-            assert_eq!(leases.release(&lease).await.unwrap(), Release::NotHeld, "{name}");
+            assert_eq!(renewed(brokers, &leases, lease.clone()).await.0, RenewAnswer::Lost, "{name}");
+            assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
             assert_eq!(leases.get(lease.resource()).await.unwrap(), before, "{name}: the peer's is untouched");
-            assert_eq!(leases.renew(&peers).await.unwrap(), Renew::Extended, "{name}");
+            assert_eq!(leases.renew(&peers).await.unwrap(), RenewAnswer::Extended, "{name}");
         }
         let (answer, kept) = renewed(brokers, &leases, kept).await;
-        assert_eq!(answer, Renew::Extended, "what was held is held still");
+        assert_eq!(answer, RenewAnswer::Extended, "what was held is held still");
         let told = refused(&leases, &terms(&leases, "seat:kept", "n2:1")).await;
         assert_eq!(told, Refusal::Held { by: "n1:1".to_owned(), epoch: Some(kept.epoch()) });
     });

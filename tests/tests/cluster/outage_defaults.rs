@@ -5,27 +5,27 @@ use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::record::channel::Channel;
-use coordproto::record::follow::Thread;
+use coordproto::record::follow::ChatThread;
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::slot::{self, OnUnknown, SLOTS, Slot};
 use coordproto::window::{Windows, Zone};
+use crewlet_state::slots::brakes::{Brakes, Crashes};
+use crewlet_state::slots::changes::Journals;
+use crewlet_state::slots::histories::Histories;
+use crewlet_state::slots::inbox::Inbox;
 use engine::env::Env;
-use engine::lease::{Lease, LeaseRequest, LeaseState, Leases, Renew};
+use engine::lease::{LeaseRequest, LeaseState, Leases, RenewAnswer, Tenure};
 use engine::safe_default::OrSafeDefault;
-use engine::slots::brakes::{Brakes, Crashes};
 use engine::slots::buckets::Buckets;
 use engine::slots::budgets::{Budgets, Caps, FailsClosed as _, Round};
-use engine::slots::changes::Journals;
-use engine::slots::channels::{Channels, Passage};
+use engine::slots::channels::{Channels, MessageAnswer};
 use engine::slots::config::Activations;
 use engine::slots::cooldowns::Cooldowns;
-use engine::slots::custody::{Copy, Custody};
-use engine::slots::deliveries::{Delivery, DeliveryClaims};
-use engine::slots::fires::{Fire, Fires};
+use engine::slots::custody::{Custody, CustodyAnswer};
+use engine::slots::deliveries::{DeliveryClaim, DeliveryClaims};
+use engine::slots::fires::{FireClaim, Fires};
 use engine::slots::follows::{Following, Follows};
-use engine::slots::histories::Histories;
-use engine::slots::inbox::Inbox;
 use engine::slots::integrations::Integrations;
 use engine::slots::ledger::Ledger;
 use engine::slots::mailboxes::Mailboxes;
@@ -37,9 +37,9 @@ use engine::slots::rebases::Rebases;
 use engine::slots::sandbox_runs::SandboxRuns;
 use engine::slots::secrets::Secrets;
 use engine::slots::status::Statuses;
-use engine::slots::table::Create;
+use engine::slots::table::CreateAnswer;
 use engine::store::ReadConsistency;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::future::{join, join_all, join3};
 use jiff::Timestamp;
 use tests::{class, held, resource};
@@ -52,7 +52,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// TTL of leases that end before the brokers return.
 const BRIEF: Duration = Duration::from_secs(5);
 
-const THREAD: Thread<'static> = Thread { backend: "slack", handle: "alpha", channel: "C1", thread: "17.5" };
+const THREAD: ChatThread<'static> = ChatThread { backend: "slack", handle: "alpha", channel: "C1", thread: "17.5" };
 
 /// The default that a family took.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,42 +83,42 @@ fn unknown<T>(answer: Result<T, impl Into<Error>>) {
 /// A fleet just before the outage: a held seat, a followed thread, an open channel, an agreed backend.
 struct Fleet {
     env: Env,
-    leases: Leases<Buckets<Nats>>,
-    seat: Lease,
-    duty: Lease,
+    leases: Leases<Buckets<NatsStore>>,
+    seat: Tenure,
+    duty: Tenure,
     /// A seat and a duty with a short TTL.
-    brief: [Lease; 2],
+    brief: [Tenure; 2],
     windows: Windows,
-    config: Activations<Buckets<Nats>>,
-    status: Statuses<Buckets<Nats>>,
-    ledger: Ledger<Buckets<Nats>>,
-    claims: DeliveryClaims<Buckets<Nats>>,
-    rate: RateValve<Buckets<Nats>>,
-    cooldowns: Cooldowns<Buckets<Nats>>,
-    budgets: Budgets<Buckets<Nats>>,
-    channels: Channels<Buckets<Nats>>,
-    fires: Fires<Buckets<Nats>>,
-    rebases: Rebases<Buckets<Nats>>,
-    runs: SandboxRuns<Buckets<Nats>>,
-    secrets: Secrets<Buckets<Nats>>,
-    integrations: Integrations<Buckets<Nats>>,
-    mailboxes: Mailboxes<Buckets<Nats>>,
-    follows: Follows<Buckets<Nats>>,
-    custody: Custody<Buckets<Nats>>,
-    objects: Objects<Buckets<Nats>>,
-    positions: Positions<Buckets<Nats>>,
-    pauses: SeatPauses<Buckets<Nats>>,
-    inbox: Inbox<Buckets<Nats>>,
-    histories: Histories<Buckets<Nats>>,
-    brakes: Brakes<Buckets<Nats>>,
-    journals: Journals<Buckets<Nats>>,
+    config: Activations<Buckets<NatsStore>>,
+    status: Statuses<Buckets<NatsStore>>,
+    ledger: Ledger<Buckets<NatsStore>>,
+    claims: DeliveryClaims<Buckets<NatsStore>>,
+    rate: RateValve<Buckets<NatsStore>>,
+    cooldowns: Cooldowns<Buckets<NatsStore>>,
+    budgets: Budgets<Buckets<NatsStore>>,
+    channels: Channels<Buckets<NatsStore>>,
+    fires: Fires<Buckets<NatsStore>>,
+    rebases: Rebases<Buckets<NatsStore>>,
+    runs: SandboxRuns<Buckets<NatsStore>>,
+    secrets: Secrets<Buckets<NatsStore>>,
+    integrations: Integrations<Buckets<NatsStore>>,
+    mailboxes: Mailboxes<Buckets<NatsStore>>,
+    follows: Follows<Buckets<NatsStore>>,
+    custody: Custody<Buckets<NatsStore>>,
+    objects: Objects<Buckets<NatsStore>>,
+    positions: Positions<Buckets<NatsStore>>,
+    pauses: SeatPauses<Buckets<NatsStore>>,
+    inbox: Inbox<Buckets<NatsStore>>,
+    histories: Histories<Buckets<NatsStore>>,
+    brakes: Brakes<Buckets<NatsStore>>,
+    journals: Journals<Buckets<NatsStore>>,
 }
 
 impl Fleet {
     async fn boot(brokers: &tests::Brokers) -> Fleet {
         // Longer than two rounds of calls without replies.
         let ttl = Duration::from_secs(600);
-        let settings = engine::slots::Settings { retention: ttl.into(), ..brokers.settings("away") };
+        let settings = engine::slots::BucketSettings { retention: ttl.into(), ..brokers.settings("away") };
         let shared = Buckets::open(&brokers.env, &brokers.store().await, &settings).await.expect("the buckets open");
         let leases = Leases::open(brokers.env.clone(), &shared, &brokers.config("away", ttl)).await.expect("opened");
         let terms = |name: &str| LeaseRequest::new(resource(name), "n1:1", ttl);
@@ -166,7 +166,7 @@ impl Fleet {
         let now = fleet.now();
         assert!(matches!(
             fleet.channels.create(&Channel::open("ask", "alpha", "beta", now)).await,
-            Ok(Create::Created(_))
+            Ok(CreateAnswer::Created(_))
         ));
         fleet.follows.follow(&THREAD).await.expect("nothing is failing");
         assert_eq!(fleet.objects.agree_backend("nats").await, Ok(()));
@@ -184,9 +184,9 @@ impl Fleet {
         take.or_safe_default().expect("good arguments")
     }
 
-    async fn renewal(&self, lease: &Lease) -> LeaseState {
+    async fn renewal(&self, lease: &Tenure) -> LeaseState {
         let until = lease.good_until();
-        let answer: Result<Renew, Unknown> = self.leases.renew(lease).await;
+        let answer: Result<RenewAnswer, Unknown> = self.leases.renew(lease).await;
         unknown(answer.clone());
         assert_eq!(lease.good_until(), until, "an unknown renewal changes nothing");
         lease.state_after(&answer, &self.env)
@@ -258,7 +258,7 @@ impl Fleet {
                 Box::pin(async {
                     let attempt = self.claims.attempt("github", "d1").expect("a good id");
                     let claim = self.claims.claim(&attempt, Duration::from_secs(300), self.now()).await;
-                    assert_eq!(claim.or_safe_default(), Ok(Delivery::First), "it is handled");
+                    assert_eq!(claim.or_safe_default(), Ok(DeliveryClaim::First), "it is handled");
                     Way::Open
                 }),
             ),
@@ -296,7 +296,7 @@ impl Fleet {
                     let (count, open) = join(self.channels.count_message("ask"), self.channels.list()).await;
                     unknown(open);
                     assert!(
-                        matches!(count.or_safe_default(), Ok(Passage::Outage(_))),
+                        matches!(count.or_safe_default(), Ok(MessageAnswer::Outage(_))),
                         "withheld, and the ask not closed"
                     );
                     Way::Closed
@@ -305,7 +305,10 @@ impl Fleet {
             (
                 &slot::FIRES,
                 Box::pin(async {
-                    assert_eq!(self.fires.claim_fire("standup", self.now()).await.or_safe_default(), Ok(Fire::Taken));
+                    assert_eq!(
+                        self.fires.claim_fire("standup", self.now()).await.or_safe_default(),
+                        Ok(FireClaim::Taken)
+                    );
                     Way::Closed
                 }),
             ),
@@ -365,7 +368,7 @@ impl Fleet {
                 &slot::CUSTODY,
                 Box::pin(async {
                     let copy = self.custody.claim("batch", "n1").await;
-                    assert_eq!(copy.or_safe_default(), Ok(Copy::KeepAndAskAgain));
+                    assert_eq!(copy.or_safe_default(), Ok(CustodyAnswer::KeepAndAskAgain));
                     Way::Holds
                 }),
             ),
@@ -447,7 +450,7 @@ fn with_every_broker_stopped_every_slot_takes_its_safe_direction() {
         for lease in &fleet.brief {
             fleet.env.sleep_until(lease.good_until()).await;
             let answer = fleet.leases.renew(lease).await;
-            assert_eq!(answer, Ok(Renew::Lost), "{}", lease.resource());
+            assert_eq!(answer, Ok(RenewAnswer::Lost), "{}", lease.resource());
             assert_eq!(lease.state_after(&answer, &fleet.env), LeaseState::Expired, "{}", lease.resource());
         }
     });

@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::key::Key;
-use engine::broker::Member;
+use engine::broker::ClusterMember;
 use engine::env::{Env, Instant};
 use engine::store::nats::NatsBucket;
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join_all, join3};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use testbed::{Cut, Network};
@@ -40,7 +40,7 @@ struct Parting<'a> {
     brokers: &'a Brokers,
     links: &'a Network,
     /// The member that leads both the bucket's stream and the metadata.
-    leader: &'a Member,
+    leader: &'a ClusterMember,
     /// Connected to the leader only.
     alone: NatsBucket,
     /// Connected to one of the others.
@@ -98,8 +98,8 @@ impl<'a> Parting<'a> {
         };
         let lost_writes = async {
             while !noticed.get() {
-                let write = Write::Value(Bytes::from_static(NEVER));
-                match self.alone.put(&self.key, write, Expect::At(self.old)).await {
+                let write = WriteContent::Value(Bytes::from_static(NEVER));
+                match self.alone.put(&self.key, write, ExpectedRevision::At(self.old)).await {
                     Err(Error::Unknown(_)) => {}
                     other => panic!("a write through the cut-off leader: {other:?}"),
                 }
@@ -188,11 +188,11 @@ async fn until_noticed<T>(env: &Env, ask: impl AsyncFn() -> Result<T, Unknown>) 
 /// Overwrites the revision `before` with `value`, with retries, and returns the new revision.
 async fn overwritten(brokers: &Brokers, bucket: &NatsBucket, key: &Key, before: u64, value: &'static [u8]) -> u64 {
     eventually(&brokers.env, "a write is acknowledged", || async {
-        let put = bucket.put(key, Write::Value(Bytes::from_static(value)), Expect::At(before));
+        let put = bucket.put(key, WriteContent::Value(Bytes::from_static(value)), ExpectedRevision::At(before));
         match brokers.env.within(brokers.env.now() + ATTEMPT, put).await {
-            Ok(Ok(Put::Stored(revision))) => Some(revision),
+            Ok(Ok(PutAnswer::Stored(revision))) => Some(revision),
             // This write or an earlier attempt, whose reply was lost.
-            Ok(Ok(Put::Conflict(Some(found)))) if found.value.as_deref() == Some(value) => Some(found.revision),
+            Ok(Ok(PutAnswer::Conflict(Some(found)))) if found.value.as_deref() == Some(value) => Some(found.revision),
             Ok(Ok(conflict)) => panic!("no other write may be stored: {conflict:?}"),
             Ok(Err(Error::Unknown(_))) | Err(_) => None,
             Ok(Err(Error::BadArgument(error))) => panic!("{error}"),

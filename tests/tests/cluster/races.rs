@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::record::channel::Channel;
-use coordproto::record::config::{Origin, Proposal};
-use coordproto::record::follow::Thread;
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
+use coordproto::record::follow::ChatThread;
 use coordproto::record::mailbox::Mailbox;
-use coordproto::record::position::Maintenance;
+use coordproto::record::position::LogMaintenance;
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::record::seat_pause::SeatPause;
-use coordproto::record::secret::{Sealed, Secret};
-use coordproto::slot::Retention;
-use engine::slots::Settings;
+use coordproto::record::secret::{SealedValue, SecretRecord};
+use coordproto::slot::RetentionSettings;
+use engine::slots::BucketSettings;
 use engine::slots::channels::Channels;
-use engine::slots::config::{Activation, Activations, Payload};
-use engine::slots::custody::{Copy, Custody};
-use engine::slots::deliveries::{Delivery, DeliveryClaims};
-use engine::slots::fires::{Fire, Fires};
+use engine::slots::config::{ActivationAnswer, Activations, RevisionBody};
+use engine::slots::custody::{Custody, CustodyAnswer};
+use engine::slots::deliveries::{DeliveryClaim, DeliveryClaims};
+use engine::slots::fires::{FireClaim, Fires};
 use engine::slots::follows::Follows;
 use engine::slots::ledger::Ledger;
 use engine::slots::mailboxes::Mailboxes;
@@ -30,8 +30,8 @@ use engine::slots::rate::{Permit, RateValve};
 use engine::slots::rebases::Rebases;
 use engine::slots::sandbox_runs::SandboxRuns;
 use engine::slots::secrets::Secrets;
-use engine::slots::table::{Change, Create};
-use engine::store::nats::Nats;
+use engine::slots::table::{ChangeAnswer, CreateAnswer};
+use engine::store::nats::NatsStore;
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use tests::Brokers;
@@ -49,7 +49,7 @@ fn at() -> Timestamp {
     "2026-01-02T03:04:05Z".parse().expect("an instant")
 }
 
-async fn stores(brokers: &Brokers) -> Vec<Nats> {
+async fn stores(brokers: &Brokers) -> Vec<NatsStore> {
     let mut stores = Vec::new();
     for member in brokers.members() {
         stores.push(brokers.store_at(member).await);
@@ -58,7 +58,7 @@ async fn stores(brokers: &Brokers) -> Vec<Nats> {
 }
 
 /// The handles of all nodes, [`EACH`] for each member, alternating between members.
-async fn nodes<T: Clone, E: Debug>(stores: &[Nats], open: impl AsyncFn(&Nats) -> Result<T, E>) -> Vec<T> {
+async fn nodes<T: Clone, E: Debug>(stores: &[NatsStore], open: impl AsyncFn(&NatsStore) -> Result<T, E>) -> Vec<T> {
     let mut opened = Vec::new();
     for store in stores {
         opened.push(open(store).await.expect("the bucket opens"));
@@ -90,17 +90,17 @@ fn what_is_created_once_has_one_creator_through_any_member() {
         let channels = nodes(&stores, async |store| Channels::open(store, &settings).await).await;
         let objects = nodes(&stores, async |store| Objects::open(store, &settings).await).await;
         // No count expires during a round, even on a slow machine.
-        let retention = Retention { rate_window: MINUTE, ..settings.retention };
-        let windows = Settings { retention, ..settings.clone() };
+        let retention = RetentionSettings { rate_window: MINUTE, ..settings.retention };
+        let windows = BucketSettings { retention, ..settings.clone() };
         let valves = nodes(&stores, async |store| RateValve::open(store, &windows).await).await;
         for round in 0..ROUNDS {
             let name = format!("r{round}");
             let told = race(&fires, async |fires, _| fires.claim_fire(&name, at()).await).await;
-            one(&told, "fires", |told| *told == Fire::Claimed);
+            one(&told, "fires", |told| *told == FireClaim::Claimed);
 
             let told = race(&custody, async |custody, i| custody.claim(&name, &format!("n{i}")).await).await;
-            let keeper = one(&told, "custody", |copy| *copy == Copy::Keep);
-            let others = told.iter().filter(|copy| **copy == Copy::Delete(format!("n{keeper}")));
+            let keeper = one(&told, "custody", |copy| *copy == CustodyAnswer::Keep);
+            let others = told.iter().filter(|copy| **copy == CustodyAnswer::Delete(format!("n{keeper}")));
             assert_eq!(others.count(), told.len() - 1, "custody: {told:?}");
 
             let told = race(&ledgers, async |ledger, i| ledger.record("s", &name, &format!("n{i}"), at()).await).await;
@@ -110,7 +110,7 @@ fn what_is_created_once_has_one_creator_through_any_member() {
 
             let attempts: Vec<_> = claims.iter().map(|claims| claims.attempt("slack", &name).unwrap()).collect();
             let told = race(&claims, async |claims, i| claims.claim(&attempts[i], MINUTE, at()).await).await;
-            let first = one(&told, "claims", |told| *told == Delivery::First);
+            let first = one(&told, "claims", |told| *told == DeliveryClaim::First);
             let told = race(&claims, async |claims, i| claims.release(&attempts[i]).await).await;
             assert_eq!(one(&told, "releases", |told| *told), first);
 
@@ -118,7 +118,7 @@ fn what_is_created_once_has_one_creator_through_any_member() {
                 channels.create(&Channel::open(&name, &format!("n{i}"), "b", at())).await
             })
             .await;
-            one(&told, "channels", |told| matches!(told, Create::Created(_)));
+            one(&told, "channels", |told| matches!(told, CreateAnswer::Created(_)));
 
             let told = race(&valves, async |valve, _| valve.allow(&name, 5, Duration::from_secs(1), at()).await).await;
             let allowed = told.iter().filter(|take| **take == Permit::Allowed).count();
@@ -147,9 +147,13 @@ fn of_changes_of_one_version_one_happens_through_any_member() {
         let boxes = nodes(&stores, async |store| Mailboxes::open(store, &settings).await).await;
         let pauses = nodes(&stores, async |store| SeatPauses::open(store, &settings).await).await;
         let positions = nodes(&stores, async |store| Positions::open(store, &settings).await).await;
-        let thread = Thread { backend: "slack", handle: "alpha", channel: "C1", thread: "17" };
-        let secret =
-            Secret { name: "API_KEY".into(), sealed: Sealed::new("sealed").unwrap(), by: "ada".into(), at: at() };
+        let thread = ChatThread { backend: "slack", handle: "alpha", channel: "C1", thread: "17" };
+        let secret = SecretRecord {
+            name: "API_KEY".into(),
+            sealed: SealedValue::new("sealed").unwrap(),
+            by: "ada".into(),
+            at: at(),
+        };
         let mut recorded = 0;
         for round in 0..ROUNDS {
             let told = race(&rebases, async |rebases, i| {
@@ -157,11 +161,11 @@ fn of_changes_of_one_version_one_happens_through_any_member() {
                 rebases.upsert(&rebase, recorded).await
             })
             .await;
-            let won = one(&told, "rebases", |told| matches!(told, Change::Applied(_)));
+            let won = one(&told, "rebases", |told| matches!(told, ChangeAnswer::Applied(_)));
             let stands = rebases[won].get("t1").await.unwrap().expect("it is recorded");
-            assert_eq!(told[won], Change::Applied(stands.revision));
-            let conflict = Change::Conflict(stands.clone());
-            assert!(told.iter().all(|told| matches!(told, Change::Applied(_)) || *told == conflict), "{told:?}");
+            assert_eq!(told[won], ChangeAnswer::Applied(stands.revision));
+            let conflict = ChangeAnswer::Conflict(stands.clone());
+            assert!(told.iter().all(|told| matches!(told, ChangeAnswer::Applied(_)) || *told == conflict), "{told:?}");
             recorded = stands.revision;
 
             follows[round].follow(&thread).await.unwrap();
@@ -170,13 +174,13 @@ fn of_changes_of_one_version_one_happens_through_any_member() {
 
             let run = |content: String| SandboxRun { turn: "t1".into(), content: content.into() };
             let told = race(&runs, async |runs, i| runs.create(&run(format!("n{i}"))).await).await;
-            let won = one(&told, "runs", |told| matches!(told, Create::Created(_)));
-            let Create::Created(version) = told[won] else { unreachable!("it won") };
+            let won = one(&told, "runs", |told| matches!(told, CreateAnswer::Created(_)));
+            let CreateAnswer::Created(version) = told[won] else { unreachable!("it won") };
             let told = race(&runs, async |runs, i| runs.update(&run(format!("m{i}")), version).await).await;
-            let won = one(&told, "runs", |told| matches!(told, Change::Applied(_)));
-            let Change::Applied(version) = told[won] else { unreachable!("it won") };
+            let won = one(&told, "runs", |told| matches!(told, ChangeAnswer::Applied(_)));
+            let ChangeAnswer::Applied(version) = told[won] else { unreachable!("it won") };
             let told = race(&runs, async |runs, _| runs.delete("t1", version).await).await;
-            one(&told, "runs", |told| matches!(told, Change::Applied(_)));
+            one(&told, "runs", |told| matches!(told, ChangeAnswer::Applied(_)));
 
             secrets[round].put(&secret).await.unwrap();
             let told = race(&secrets, async |secrets, _| secrets.delete_current("API_KEY").await).await;
@@ -184,34 +188,34 @@ fn of_changes_of_one_version_one_happens_through_any_member() {
 
             let present = Mailbox::new("alpha");
             let told = race(&boxes, async |boxes, _| boxes.create(&present).await).await;
-            let won = one(&told, "mailboxes", |told| matches!(told, Create::Created(_)));
-            let Create::Created(revision) = told[won] else { unreachable!("it won") };
+            let won = one(&told, "mailboxes", |told| matches!(told, CreateAnswer::Created(_)));
+            let CreateAnswer::Created(revision) = told[won] else { unreachable!("it won") };
             let told = race(&boxes, async |boxes, _| boxes.update(&present.absent(at()), revision).await).await;
-            let won = one(&told, "mailboxes", |told| matches!(told, Change::Applied(_)));
-            let Change::Applied(revision) = told[won] else { unreachable!("it won") };
+            let won = one(&told, "mailboxes", |told| matches!(told, ChangeAnswer::Applied(_)));
+            let ChangeAnswer::Applied(revision) = told[won] else { unreachable!("it won") };
             let told = race(&boxes, async |boxes, _| boxes.delete("alpha", revision).await).await;
-            one(&told, "mailboxes", |told| matches!(told, Change::Applied(_)));
+            one(&told, "mailboxes", |told| matches!(told, ChangeAnswer::Applied(_)));
 
             let told = race(&pauses, async |pauses, i| {
                 let (handle, by, why) = ("alpha".into(), format!("n{i}"), "it mails".into());
                 pauses.create(&SeatPause { handle, by, why, at: at(), turn_stopped: false }).await
             })
             .await;
-            let won = one(&told, "pauses", |told| matches!(told, Create::Created(_)));
-            let Create::Created(revision) = told[won] else { unreachable!("it won") };
+            let won = one(&told, "pauses", |told| matches!(told, CreateAnswer::Created(_)));
+            let CreateAnswer::Created(revision) = told[won] else { unreachable!("it won") };
             let told = race(&pauses, async |pauses, _| pauses.resume("alpha", revision).await).await;
-            one(&told, "pauses", |told| matches!(told, Change::Applied(_)));
+            one(&told, "pauses", |told| matches!(told, ChangeAnswer::Applied(_)));
 
             let told = race(&positions, async |positions, i| {
                 let (log, operation, by) = ("work".into(), format!("o{i}"), "ada".into());
-                positions.maintenance.create(&Maintenance { log, operation, by, at: at(), state: 1.into() }).await
+                positions.maintenance.create(&LogMaintenance { log, operation, by, at: at(), state: 1.into() }).await
             })
             .await;
-            let won = one(&told, "operations", |told| matches!(told, Create::Created(_)));
-            let Create::Created(revision) = told[won] else { unreachable!("it won") };
+            let won = one(&told, "operations", |told| matches!(told, CreateAnswer::Created(_)));
+            let CreateAnswer::Created(revision) = told[won] else { unreachable!("it won") };
             let told =
                 race(&positions, async |positions, _| positions.maintenance.delete("work", revision).await).await;
-            one(&told, "operations", |told| matches!(told, Change::Applied(_)));
+            one(&told, "operations", |told| matches!(told, ChangeAnswer::Applied(_)));
         }
     });
 }
@@ -225,21 +229,25 @@ fn of_activations_one_replaces_a_revision_through_any_member() {
         for round in 0..ROUNDS {
             let told = race(&config, async |config, i| {
                 let (author, author_kind, source) = (format!("n{i}"), "node".into(), "seed".into());
-                let origin = Origin { author, author_kind, source, created_at: at() };
+                let origin = RevisionOrigin { author, author_kind, source, created_at: at() };
                 let expect_absent = expect.is_none();
                 // All activate the same revision, each with its own body.
                 let revision = format!("cfg-{round}");
-                let proposal = Proposal { expect: expect.clone(), expect_absent, ..Proposal::new(revision, origin) };
+                let proposal = ActivationProposal {
+                    expect: expect.clone(),
+                    expect_absent,
+                    ..ActivationProposal::new(revision, origin)
+                };
                 config.activate(&proposal, Bytes::from(format!("sealed by n{i}")), at()).await
             })
             .await;
-            let won = one(&told, "activations", |told| matches!(told, Activation::Activated(_)));
+            let won = one(&told, "activations", |told| matches!(told, ActivationAnswer::Activated(_)));
             let revision = format!("cfg-{round}");
             for config in &config {
                 let stands = config.target().await.unwrap().expect("a pointer");
                 assert_eq!((&*stands.revision, stands.origin.author), (&*revision, format!("n{won}")));
                 let body = config.payload(&revision).await.unwrap();
-                assert_eq!(body, Payload::Body(format!("sealed by n{won}").into()));
+                assert_eq!(body, RevisionBody::Body(format!("sealed by n{won}").into()));
             }
             expect = Some(revision);
         }

@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
 use coordproto::key::Key;
-use engine::broker::Member;
+use engine::broker::ClusterMember;
 use engine::env::Instant;
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{Barrier, Bucket, BucketSpec, Expect, Listing, Put, ReadConsistency, Store, Write};
+use engine::store::nats::{NatsBucket, NatsStore};
+use engine::store::{
+    Barrier, Bucket, BucketSpec, ExpectedRevision, Listing, PutAnswer, ReadConsistency, Store, WriteContent,
+};
 use engine::tasks::{self, Task};
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
@@ -61,16 +63,16 @@ struct Fleet<'a> {
     _tasks: Vec<Task<()>>,
 }
 
-async fn opened(store: &Nats) -> NatsBucket {
+async fn opened(store: &NatsStore) -> NatsBucket {
     let spec = BucketSpec { name: "recovered".into(), age: None, raise_age: false, replicas: 3 };
     store.open(&spec).await.expect("the bucket opens")
 }
 
 /// Writes a record and returns its revision, or `None` when that is unknown.
 async fn written(bucket: &NatsBucket, key: &Key) -> Option<u64> {
-    match bucket.put(key, Write::Value("v".into()), Expect::Any).await {
-        Ok(Put::Stored(revision)) => Some(revision),
-        Ok(Put::Conflict(found)) => panic!("{key}: {found:?} conflicts with a write without an expectation"),
+    match bucket.put(key, WriteContent::Value("v".into()), ExpectedRevision::Any).await {
+        Ok(PutAnswer::Stored(revision)) => Some(revision),
+        Ok(PutAnswer::Conflict(found)) => panic!("{key}: {found:?} conflicts with a write without an expectation"),
         Err(error) => {
             assert!(error.unknown().is_some(), "{error}");
             None
@@ -223,7 +225,7 @@ impl<'a> Fleet<'a> {
     }
 
     /// A member that leads neither the stream nor the metadata.
-    async fn bystander(&self) -> &Member {
+    async fn bystander(&self) -> &ClusterMember {
         let (leader, meta) = (self.brokers.leader(STREAM).await, self.brokers.meta_leader().await);
         let other = self.brokers.members().iter().find(|m| m.name() != leader.name() && m.name() != meta.name());
         other.expect("three members")

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use coordproto::answer::Cause;
-use coordproto::api::requests::Storage;
-use engine::lease::{Claim, Lease, Leases, Release, Renew};
-use engine::store::nats::Nats;
+use coordproto::jetstream::requests::StorageType;
+use engine::lease::{LeaseClaim, Leases, ReleaseAnswer, RenewAnswer, Tenure};
+use engine::store::nats::NatsStore;
 use engine::store::{ReadConsistency, Store};
 use futures_util::future::join_all;
 use tests::{Brokers, class, eventually, terms};
@@ -34,18 +34,18 @@ pub(crate) fn run(command: &str, arguments: &[&Path]) {
     assert!(Command::new(command).arg("-r").args(arguments).status().expect("it runs").success(), "{command}");
 }
 
-async fn claim(brokers: &Brokers, leases: &Leases<impl Store>, name: &str, owner: &str) -> Lease {
+async fn claim(brokers: &Brokers, leases: &Leases<impl Store>, name: &str, owner: &str) -> Tenure {
     match claimed(brokers, leases, &terms(leases, name, owner)).await {
-        Claim::Held(lease) => lease,
-        Claim::Refused(refusal) => panic!("{name} for {owner}: {refusal}"),
+        LeaseClaim::Held(lease) => lease,
+        LeaseClaim::Refused(refusal) => panic!("{name} for {owner}: {refusal}"),
     }
 }
 
 /// Passes a resource through several owners, and returns the last lease, still held.
-async fn handed_on(brokers: &Brokers, leases: &Leases<impl Store>, name: &str) -> Lease {
+async fn handed_on(brokers: &Brokers, leases: &Leases<impl Store>, name: &str) -> Tenure {
     for owner in ["n1:1", "n2:1", "n3:1"] {
         let lease = claim(brokers, leases, name, owner).await;
-        assert_eq!(definite(brokers, async || leases.release(&lease).await).await, Release::Released);
+        assert_eq!(definite(brokers, async || leases.release(&lease).await).await, ReleaseAnswer::Released);
     }
     claim(brokers, leases, name, "n4:1").await
 }
@@ -62,7 +62,7 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
 
             let later = Box::pin(handed_on(brokers, &leases, "seat:later")).await;
             let unseen = Box::pin(handed_on(brokers, &leases, "seat:unseen")).await;
-            assert_eq!(renewed(brokers, &leases, kept.clone()).await.0, Renew::Extended);
+            assert_eq!(renewed(brokers, &leases, kept.clone()).await.0, RenewAnswer::Extended);
             while_stopped(brokers, |directory| {
                 run("rm", &[directory]);
                 run("cp", &[&copy(directory), directory]);
@@ -83,9 +83,17 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
             took("claimed");
             assert!(next.epoch() > later.epoch(), "{} after {}", next.epoch(), later.epoch());
 
-            assert_eq!(renewed(brokers, &leases, later.clone()).await.0, Renew::Lost, "its record was not in the copy");
+            assert_eq!(
+                renewed(brokers, &leases, later.clone()).await.0,
+                RenewAnswer::Lost,
+                "its record was not in the copy"
+            );
             took("lost");
-            assert_eq!(renewed(brokers, &leases, kept.clone()).await.0, Renew::Extended, "its record was in the copy");
+            assert_eq!(
+                renewed(brokers, &leases, kept.clone()).await.0,
+                RenewAnswer::Extended,
+                "its record was in the copy"
+            );
             took("renewed");
             let again = Box::pin(claim(brokers, &leases, "seat:kept", "n1:1")).await;
             assert!(again.confirmed() >= began, "claimed again, it has a new deadline");
@@ -100,7 +108,7 @@ fn streams_in_memory_that_come_back_empty_serve_running_nodes() {
     for members in [1, 3] {
         with_own_brokers(members, async |brokers| {
             let (env, config) = (&brokers.env, brokers.config("memory", TTL));
-            let in_memory = async || Nats::new(brokers.store().await.jetstream().clone(), Storage::Memory);
+            let in_memory = async || NatsStore::new(brokers.store().await.jetstream().clone(), StorageType::Memory);
             let leases = brokers.leases(&in_memory().await, &config).await;
             let held = handed_on(brokers, &leases, "seat:held").await;
             while_stopped(brokers, |_| {}).await;
@@ -120,12 +128,12 @@ fn streams_in_memory_that_come_back_empty_serve_running_nodes() {
             let listed = definite(brokers, async || leases.list(&class("seat"), &ReadConsistency::Leader).await).await;
             took("listed");
             assert!(listed.is_empty(), "{listed:?}");
-            assert_eq!(renewed(brokers, &leases, held.clone()).await.0, Renew::Lost);
+            assert_eq!(renewed(brokers, &leases, held.clone()).await.0, RenewAnswer::Lost);
             took("lost");
             let next = claim(brokers, &leases, "seat:held", "n5:1").await;
             took("claimed");
             assert!(next.epoch() > held.epoch(), "{} after {}", next.epoch(), held.epoch());
-            assert_eq!(renewed(brokers, &leases, next).await.0, Renew::Extended);
+            assert_eq!(renewed(brokers, &leases, next).await.0, RenewAnswer::Extended);
             took("renewed");
         });
     }

@@ -19,7 +19,7 @@ fn program_leaves_a_server_that_is_cut_off() {
         }
         let other_doors = ["door of n2", "door of n3"].map(|door| Cut::closed(&[door]));
         links.cut(&other_doors);
-        let connect = async || engine::connect(&urls).leases_only().await.map_err(|error| error.to_string());
+        let connect = async || engine::connect(&urls).await.map_err(|error| error.to_string());
         let program = Wait::new(&brokers.env, SOON).get(connect).await;
         links.heal(&other_doors);
 

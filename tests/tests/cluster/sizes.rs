@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing};
-use coordproto::backup::Cursor;
-use coordproto::listing::KEYS_MAX;
-use engine::broker::{Settings, SyncInterval};
-use engine::jetstream::Meter;
+use coordproto::listing::{KEYS_MAX, PageCursor};
+use engine::broker::{ClusterOptions, SyncInterval};
+use engine::jetstream::CostMeter;
 use engine::lease::LeaseRequest;
 use engine::store::nats::NatsBucket;
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, VALUE_BYTES_MAX, Write, bulk};
+use engine::store::{
+    Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, VALUE_BYTES_MAX, WriteContent, bulk,
+};
 use futures_util::stream::{self, StreamExt};
 use tests::{Brokers, Fixture, cases, class, eventually, held, resource, terms};
 
@@ -23,8 +24,8 @@ use crate::{CONCURRENT_TESTS, with_own_brokers, with_own_settings};
 const WITHIN: Duration = Duration::from_secs(60);
 
 /// One broker that syncs rarely, since only the listings are measured.
-fn one_broker() -> Settings {
-    Settings { sync: SyncInterval::Every(Duration::from_secs(60)), ..Settings::new(1) }
+fn one_broker() -> ClusterOptions {
+    ClusterOptions { sync: SyncInterval::Every(Duration::from_secs(60)), ..ClusterOptions::new(1) }
 }
 
 async fn opened(brokers: &Brokers) -> NatsBucket {
@@ -35,8 +36,11 @@ async fn opened(brokers: &Brokers) -> NatsBucket {
 async fn fill(bucket: &NatsBucket, seats: std::ops::Range<u64>, value: &Bytes) {
     let writes = stream::iter(seats).map(async |i| {
         let key = resource(&format!("seat:s{i:06}")).key().clone();
-        let put = bucket.put(&key, Write::Value(value.clone()), Expect::Any).await.expect("a definite answer");
-        assert!(matches!(put, Put::Stored(_)));
+        let put = bucket
+            .put(&key, WriteContent::Value(value.clone()), ExpectedRevision::Any)
+            .await
+            .expect("a definite answer");
+        assert!(matches!(put, PutAnswer::Stored(_)));
     });
     // Stays within the broker's buffer for one connection.
     let at_once = (32 << 20) / (value.len() + 1024);
@@ -78,9 +82,9 @@ fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
         assert_eq!(one_page.expect_err("it needs two").cause, Cause::TooMany { keys: written, most: KEYS_MAX });
 
         // The barriers have left gaps in the sequence, so any batch would make the broker visit all keys.
-        let (mut next, mut copied, mut requests) = (Some(Cursor::default()), Vec::new(), Vec::new());
+        let (mut next, mut copied, mut requests) = (Some(PageCursor::default()), Vec::new(), Vec::new());
         while let Some(cursor) = next {
-            let (page, cost) = Meter::measure(Box::pin(bulk::page(&bucket, cursor))).await;
+            let (page, cost) = CostMeter::measure(Box::pin(bulk::page(&bucket, cursor))).await;
             let entries;
             (entries, next) = page.expect("a page");
             assert!(entries.iter().all(|(_, version)| version.value.as_ref() == Some(&value)));
@@ -95,7 +99,7 @@ fn keys_on_one_page_of_the_index_and_on_two_are_listed() {
         brokers.members()[0].pause().await.expect("the broker runs");
         let (filter, began) = (class("seat").filter(), env.now());
         let index = env.within(began + Duration::from_millis(900), bucket.index(&filter, began + WITHIN));
-        let (_unanswered, cost) = Meter::measure(index).await;
+        let (_unanswered, cost) = CostMeter::measure(index).await;
         brokers.members()[0].resume().expect("the broker runs");
         assert!(cost.requests > 0 && cost.resends <= env.now().since(began).as_secs(), "{cost:?}");
     });
@@ -112,14 +116,15 @@ fn first_listing_among_many_ended_locks_needs_few_requests() {
         let _first = held(&leases, &terms(&leases, "lock:first", "n1:1")).await;
         let ended = stream::iter(0..KEYS_MAX + 20_500).map(async |i| {
             let key = resource(&format!("lock:l{i}")).key().clone();
-            let _stored = duties.put(&key, Write::Removal, Expect::Any).await.expect("a definite answer");
+            let _stored =
+                duties.put(&key, WriteContent::Removal, ExpectedRevision::Any).await.expect("a definite answer");
         });
         ended.buffer_unordered(1024).for_each(async |()| ()).await;
         let _last = held(&leases, &terms(&leases, "lock:last", "n1:1")).await;
         // After a stall of the broker, a listing goes on with one request for each record.
         eventually(&brokers.env, "a new process lists in few requests", || async {
             let (fresh, locks) = (brokers.leases(&brokers.store().await, &config).await, class("lock"));
-            let (listed, cost) = Meter::measure(Box::pin(fresh.list(&locks, &ReadConsistency::Leader))).await;
+            let (listed, cost) = CostMeter::measure(Box::pin(fresh.list(&locks, &ReadConsistency::Leader))).await;
             let Ok(listed) = listed else { return None };
             assert_eq!(Vec::from_iter(listed.iter().map(|lease| lease.resource.name())), ["lock:first", "lock:last"]);
             (cost.requests < 50).then_some(())

@@ -10,8 +10,8 @@ use coordproto::answer::Unknown;
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
 use engine::env::Env;
-use engine::slots::budgets::{Budgets, Caps, ChargeError, Counters};
-use engine::store::nats::Nats;
+use engine::slots::budgets::{Budgets, Caps, ChargeError, ScopeUsage};
+use engine::store::nats::NatsStore;
 use engine::tasks;
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -94,7 +94,7 @@ struct Spending {
 
 impl Spending {
     /// Charges repeatedly, with a different number of tokens each time, until the run ends.
-    async fn charge(&self, charger: usize, budgets: &Budgets<Nats>, caps: Caps) {
+    async fn charge(&self, charger: usize, budgets: &Budgets<NatsStore>, caps: Caps) {
         let (node, now): (usize, Timestamp) = (charger % NODES, NOON.parse().expect("an instant"));
         for number in 0.. {
             if self.over.load(Ordering::Relaxed) {
@@ -166,7 +166,7 @@ fn a_killed_leader_costs_no_acknowledged_charge_and_counts_none_twice() {
         spending.over.store(true, Ordering::Relaxed);
         join_all(chargers.into_iter().map(tasks::Task::join)).await;
 
-        let mut counters: Vec<Counters> = Vec::new();
+        let mut counters: Vec<ScopeUsage> = Vec::new();
         for node in 0..NODES {
             counters.push(definite(brokers, async || used(&nodes[0], node).await).await);
         }
@@ -184,7 +184,7 @@ fn a_killed_leader_costs_no_acknowledged_charge_and_counts_none_twice() {
     });
 }
 
-async fn used(budgets: &Budgets<Nats>, node: usize) -> Result<Counters, Unknown> {
+async fn used(budgets: &Budgets<NatsStore>, node: usize) -> Result<ScopeUsage, Unknown> {
     match budgets.used(&seat(node), &windows()).await {
         Ok(counters) => Ok(counters),
         Err(error) => Err(error.unknown().cloned().expect("a good handle")),

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use coordproto::answer::Unknown;
 use coordproto::slot::LEASES;
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Renew};
-use engine::store::nats::{Nats, NatsBucket, NatsPass};
-use engine::store::{BucketSpec, ReadConsistency, Store, Watch};
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, Refusal, RenewAnswer, Tenure};
+use engine::store::nats::{NatsBucket, NatsPass, NatsStore};
+use engine::store::{BucketSpec, BucketWatch, ReadConsistency, Store};
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 use tests::{Brokers, class, eventually, held, resource, terms, watch};
@@ -28,26 +28,28 @@ const NEWS_WITHIN: Duration = Duration::from_secs(30);
 
 /// A node connected to one member only.
 struct Node {
-    leases: Leases<Nats>,
+    leases: Leases<NatsStore>,
     bucket: NatsBucket,
 }
 
 impl Node {
-    async fn watch(&self) -> Watch<NatsPass> {
+    async fn watch(&self) -> BucketWatch<NatsPass> {
         watch(&self.bucket, "seat").await.expect("nothing is failing")
     }
 }
 
 /// The granted lease of each seat.
-type Winners = Arc<Mutex<HashMap<String, Lease>>>;
+type Winners = Arc<Mutex<HashMap<String, Tenure>>>;
 
 /// Claims one seat until there is a definite answer. Reads a winner's lease through another member, before and after a
 /// renewal.
 async fn contend(brokers: &Brokers, own: &Node, other: &Node, ask: &LeaseRequest, winners: &Winners) {
     let name = ask.resource.name();
     let lease = match claimed(brokers, &own.leases, ask).await {
-        Claim::Held(lease) => lease,
-        Claim::Refused(Refusal::Held { by, .. }) => return assert_ne!(*by, *ask.owner, "{name}: a winner was told no"),
+        LeaseClaim::Held(lease) => lease,
+        LeaseClaim::Refused(Refusal::Held { by, .. }) => {
+            return assert_ne!(*by, *ask.owner, "{name}: a winner was told no");
+        }
     };
     let before = winners.lock().insert(name.to_owned(), lease.clone());
     assert!(before.is_none(), "{name}: two winners, {before:?} and {lease:?}");
@@ -59,7 +61,7 @@ async fn contend(brokers: &Brokers, own: &Node, other: &Node, ask: &LeaseRequest
     };
     let acknowledged = seen().await;
     let (answer, _) = renewed(brokers, &own.leases, lease.clone()).await;
-    assert_eq!(answer, Renew::Extended, "{name}");
+    assert_eq!(answer, RenewAnswer::Extended, "{name}");
     assert!(seen().await > acknowledged, "{name}: a renewal was acknowledged, and the read is older");
 }
 
@@ -141,7 +143,7 @@ fn a_follower_restarted_under_a_storm_of_claims_costs_nobody_a_seat() {
 }
 
 /// Takes changes until the watch delivers this lease, or ends.
-async fn until_last(watch: &mut Watch<NatsPass>, last: &Lease) -> Result<(), Unknown> {
+async fn until_last(watch: &mut BucketWatch<NatsPass>, last: &Tenure) -> Result<(), Unknown> {
     while watch.changes.next().await?.0 != *last.resource().key() {}
     Ok(())
 }

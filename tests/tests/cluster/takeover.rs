@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Renew};
-use engine::store::nats::Nats;
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, Refusal, RenewAnswer, Tenure};
+use engine::store::nats::NatsStore;
 use engine::tasks;
 use futures_util::future::join_all;
 use kit::Wait;
@@ -17,8 +17,8 @@ const STREAM: &str = "KV_takeover_leases";
 
 /// A node that is connected to one member only, and holds leases.
 struct Node {
-    leases: Leases<Nats>,
-    held: Vec<Lease>,
+    leases: Leases<NatsStore>,
+    held: Vec<Tenure>,
     /// Causes of unknown renewals.
     unknown: HashSet<String>,
 }
@@ -29,7 +29,7 @@ impl Node {
         let mut all = true;
         for (renewal, lease) in self.leases.renew_all(&self.held).await.into_iter().zip(&self.held) {
             match renewal.answer {
-                Ok(answer) => assert_eq!(answer, Renew::Extended, "{}", lease.resource()),
+                Ok(answer) => assert_eq!(answer, RenewAnswer::Extended, "{}", lease.resource()),
                 Err(unknown) => {
                     self.unknown.insert(unknown.cause.to_string());
                     all = false;
@@ -54,11 +54,11 @@ async fn until_renewed(brokers: &Brokers, nodes: &mut [&mut Node], what: &str) {
 /// A client connected only to the frozen leader. It keeps sending requests, so it is among the first served when the leader
 /// wakes.
 struct Stranger {
-    leases: Leases<Nats>,
+    leases: Leases<NatsStore>,
     /// A lease that was renewed elsewhere while the leader was frozen.
-    twin: Lease,
+    twin: Tenure,
     /// A lease that was claimed elsewhere at that time.
-    fresh: Lease,
+    fresh: Tenure,
     /// How often the fresh lease read as free, because the deposed leader's replica is older.
     misread: u64,
     answers: u64,
@@ -68,12 +68,12 @@ impl Stranger {
     async fn ask(&mut self) {
         let held = self.twin.resource().clone();
         match self.leases.renew(&self.twin).await {
-            Ok(answer) => assert_eq!(answer, Renew::Extended, "{held}"),
+            Ok(answer) => assert_eq!(answer, RenewAnswer::Extended, "{held}"),
             Err(unknown) => println!("renew: {unknown}"),
         }
         for resource in [held.clone(), self.fresh.resource().clone()] {
             match self.leases.claim(&LeaseRequest::new(resource.clone(), "stranger:1", self.leases.lease_ttl())).await {
-                Ok(Claim::Refused(Refusal::Held { .. })) => self.answers += 1,
+                Ok(LeaseClaim::Refused(Refusal::Held { .. })) => self.answers += 1,
                 Ok(other) => panic!("{resource}: {other:?}"),
                 Err(_unknown) => {}
             }
@@ -119,7 +119,7 @@ fn a_leader_killed_or_frozen_under_renewals_costs_nobody_a_lease() {
         let mut rest = but(&mut nodes, frozen.index());
         until_renewed(brokers, &mut rest, "leader frozen").await;
         let fresh = held(&rest[0].leases, &terms(&rest[0].leases, "seat:fresh", "fresh")).await;
-        let twins: Vec<Lease> = rest.iter().flat_map(|node| node.held.clone()).collect();
+        let twins: Vec<Tenure> = rest.iter().flat_map(|node| node.held.clone()).collect();
         let (awake, woken) = watch::channel(false);
         let strangers = standing_by.into_iter().zip(twins).map(|(leases, twin)| {
             let mut stranger = Stranger { leases, twin, fresh: fresh.clone(), misread: 0, answers: 0 };

@@ -10,12 +10,12 @@ use coordproto::key::Key;
 use coordproto::record::lease::LeaseRecord;
 use coordproto::record::seat_pause::SeatPause;
 use coordproto::slot::LEASES;
-use engine::broker::Member;
+use engine::broker::ClusterMember;
 use engine::slots::pauses::SeatPauses;
-use engine::slots::table::{Create, Row};
-use engine::store::follow::{WatchEvent, Watcher};
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{BucketSpec, ReadConsistency, Store};
+use engine::slots::table::{CreateAnswer, Row};
+use engine::store::follow::{RecordWatcher, WatchEvent};
+use engine::store::nats::{NatsBucket, NatsStore};
+use engine::store::{BucketSpec, ReadConsistency, SlotBucket, Store};
 use futures_util::future::join_all;
 use tests::{Brokers, class, eventually, held, terms};
 
@@ -29,13 +29,13 @@ const SLACK: Duration = Duration::from_secs(3);
 
 /// A node with a watch, and the seats that it considers paused.
 struct Follower {
-    follow: Watcher<NatsBucket, Row<SeatPause>>,
+    follow: RecordWatcher<NatsBucket, Row<SeatPause>>,
     paused: BTreeSet<String>,
 }
 
 impl Follower {
     /// Starts a watch and waits for its first snapshot.
-    async fn begun(brokers: &Brokers, pauses: &SeatPauses<Nats>) -> Follower {
+    async fn begun(brokers: &Brokers, pauses: &SeatPauses<NatsStore>) -> Follower {
         let mut follower = Follower { follow: pauses.watch(), paused: BTreeSet::new() };
         let all = async { while !matches!(follower.look().await, WatchEvent::Snapshot { .. }) {} };
         brokers.env.within(brokers.env.now() + NEWS_WITHIN * 3, all).await.expect("it begins");
@@ -77,7 +77,7 @@ impl Follower {
     }
 
     /// Pauses a seat, and waits until this node has that pause and all others.
-    async fn hears_of_a_pause(&mut self, brokers: &Brokers, pauses: &SeatPauses<Nats>, handle: &str) {
+    async fn hears_of_a_pause(&mut self, brokers: &Brokers, pauses: &SeatPauses<NatsStore>, handle: &str) {
         paused(brokers, pauses, handle).await;
         let since = brokers.env.now();
         let how = self.heard(brokers, handle).await;
@@ -85,18 +85,18 @@ impl Follower {
         self.has_all(brokers, pauses).await;
     }
 
-    async fn has_all(&self, brokers: &Brokers, pauses: &SeatPauses<Nats>) {
+    async fn has_all(&self, brokers: &Brokers, pauses: &SeatPauses<NatsStore>) {
         let listed = Box::pin(definite(brokers, || pauses.list())).await;
         assert!(self.paused.iter().eq(listed.iter().map(|seat| &seat.record.handle)), "{:?}: {listed:?}", self.paused);
     }
 }
 
-async fn pauses(brokers: &Brokers, store: &Nats, prefix: &str) -> SeatPauses<Nats> {
+async fn pauses(brokers: &Brokers, store: &NatsStore, prefix: &str) -> SeatPauses<NatsStore> {
     SeatPauses::open(store, &brokers.settings(prefix)).await.expect("the bucket opens")
 }
 
 /// Pauses a seat that no other caller pauses. After a lost reply the retry finds the pause.
-async fn paused(brokers: &Brokers, pauses: &SeatPauses<Nats>, handle: &str) {
+async fn paused(brokers: &Brokers, pauses: &SeatPauses<NatsStore>, handle: &str) {
     let at = brokers.env.wall();
     let record =
         SeatPause { handle: handle.to_owned(), by: "ada".to_owned(), why: String::new(), at, turn_stopped: false };
@@ -106,8 +106,8 @@ async fn paused(brokers: &Brokers, pauses: &SeatPauses<Nats>, handle: &str) {
         Err(Error::BadArgument(error)) => panic!("{error}"),
     });
     match told.await {
-        Create::Created(_) => {}
-        Create::Exists(seat) => assert_eq!(seat.record, record),
+        CreateAnswer::Created(_) => {}
+        CreateAnswer::Exists(seat) => assert_eq!(seat.record, record),
     }
 }
 
@@ -135,10 +135,10 @@ async fn no_consumer(brokers: &Brokers, stream: &str) {
 /// A watch over a connection to `home`, whose consumer runs on another member.
 async fn apart<'a>(
     brokers: &'a Brokers,
-    at_home: &SeatPauses<Nats>,
-    home: &Member,
+    at_home: &SeatPauses<NatsStore>,
+    home: &ClusterMember,
     stream: &str,
-) -> (Follower, &'a Member) {
+) -> (Follower, &'a ClusterMember) {
     for _ in 0..20 {
         no_consumer(brokers, stream).await;
         let follower = Follower::begun(brokers, at_home).await;
@@ -246,7 +246,8 @@ fn a_lapsed_lease_is_told_to_nobody_and_is_off_the_list() {
         // The TTL starts when the broker stores the record, which is before the acknowledgement.
         let lapses = brokers.env.now() + ttl;
         let mut alive = Box::pin(held(&leases, &terms(&leases, "node:n2", "n2:1"))).await;
-        let mut follow = Watcher::new(bucket, class("node").filter(), owner);
+        let mut follow =
+            RecordWatcher::new(SlotBucket::of_opened(&coordproto::slot::LEASES, bucket), class("node").filter(), owner);
         let WatchEvent::Snapshot { entries, .. } = follow.next().await else { panic!("nothing is failing") };
         let mut copy: BTreeMap<Key, Option<String>> = entries.into_iter().collect();
         let (env, (of_dead, of_alive)) = (&brokers.env, (dead.resource().key(), alive.resource().key().clone()));

@@ -4,38 +4,36 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordproto::record::brake::{AtWork, Brake};
-use coordproto::record::change::Journal;
 use coordproto::record::channel::Channel;
-use coordproto::record::config::{Origin, Proposal};
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
 use coordproto::record::cooldown::Credential;
-use coordproto::record::delivery::Delivery as Message;
-use coordproto::record::follow::Thread;
+use coordproto::record::follow::ChatThread;
 use coordproto::record::integration::Integration;
 use coordproto::record::mailbox::Mailbox;
 use coordproto::record::objects::CollectionRecord;
-use coordproto::record::outcome::Outcome;
-use coordproto::record::position::{Admission, Floor, Hold, Maintenance, MaintenanceAck, NodePosition};
+use coordproto::record::position::{
+    LogHold, LogMaintenance, MaintenanceAck, NodePosition, PublishAdmission, TrimFloor,
+};
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::record::seat_pause::SeatPause;
-use coordproto::record::secret::{Sealed, Secret};
+use coordproto::record::secret::{SealedValue, SecretRecord};
 use coordproto::record::status::{ApplyStatus, StatusRecord};
-use coordproto::slot::Retention;
+use coordproto::slot::RetentionSettings;
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
-use engine::slots::Settings;
-use engine::slots::brakes::Brakes;
-use engine::slots::budgets::{Budgets, Caps, Gate, Terms};
-use engine::slots::changes::Journals;
-use engine::slots::channels::{Channels, Close, Passage};
-use engine::slots::config::{Activation, Activations, Payload};
+use crewlet_state::slots::brakes::Brakes;
+use crewlet_state::slots::changes::Journals;
+use crewlet_state::slots::inbox::Inbox;
+use engine::slots::BucketSettings;
+use engine::slots::budgets::{Budgets, Caps, ChargeDecision, Terms};
+use engine::slots::channels::{Channels, CloseAnswer, MessageAnswer};
+use engine::slots::config::{ActivationAnswer, Activations, RevisionBody};
 use engine::slots::cooldowns::Cooldowns;
-use engine::slots::custody::{Copy, Custody};
-use engine::slots::deliveries::{Delivery, DeliveryClaims};
-use engine::slots::fires::{Fire, Fires};
+use engine::slots::custody::{Custody, CustodyAnswer};
+use engine::slots::deliveries::{DeliveryClaim, DeliveryClaims};
+use engine::slots::fires::{FireClaim, Fires};
 use engine::slots::follows::{Following, Follows};
-use engine::slots::inbox::Inbox;
 use engine::slots::integrations::Integrations;
 use engine::slots::ledger::Ledger;
 use engine::slots::mailboxes::Mailboxes;
@@ -47,13 +45,17 @@ use engine::slots::rebases::Rebases;
 use engine::slots::sandbox_runs::SandboxRuns;
 use engine::slots::secrets::Secrets;
 use engine::slots::status::Statuses;
-use engine::slots::table::{Change, Create};
+use engine::slots::table::{ChangeAnswer, CreateAnswer};
 use engine::store::follow::WatchEvent;
 use engine::store::listing::LIST_WITHIN;
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{Bucket, BucketSpec, Expect, Put, ReadConsistency, Store, Write};
+use engine::store::nats::{NatsBucket, NatsStore};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join_all, try_join_all};
 use jiff::{SignedDuration, Timestamp};
+use nodeproto::record::brake::{AtWork, Brake};
+use nodeproto::record::change::Journal;
+use nodeproto::record::delivery::Delivery as Message;
+use nodeproto::record::outcome::Outcome;
 use tests::{Brokers, class, resource};
 
 use crate::Counted;
@@ -70,7 +72,7 @@ fn at() -> Timestamp {
 /// More keys than one batched direct get can carry.
 const LARGE: usize = 1_100;
 
-pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats) {
+pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &NatsStore) {
     let settings = brokers.settings("costs");
     Box::pin(large(counted, store)).await;
     Box::pin(valves(counted, store, &settings)).await;
@@ -86,14 +88,15 @@ pub(crate) async fn count(counted: &mut Counted, brokers: &Brokers, store: &Nats
 }
 
 /// A class that fills its bucket, listed for the first time and again.
-async fn large(counted: &mut Counted, store: &Nats) {
+async fn large(counted: &mut Counted, store: &NatsStore) {
     counted.family("Large classes");
     let spec = BucketSpec { name: "costs_large".into(), age: None, raise_age: false, replicas: 3 };
     let bucket = store.open(&spec).await.unwrap();
     let keys = (0..LARGE).map(|i| resource(&format!("seat:s{i:04}")));
-    let puts = keys.map(async |seat| bucket.put(seat.key(), Write::Value("v".into()), Expect::Any).await);
+    let puts =
+        keys.map(async |seat| bucket.put(seat.key(), WriteContent::Value("v".into()), ExpectedRevision::Any).await);
     for put in join_all(puts).await {
-        assert!(matches!(put.unwrap(), Put::Stored(_)));
+        assert!(matches!(put.unwrap(), PutAnswer::Stored(_)));
     }
     let filter = class("seat").filter();
     let barrier = bucket.barrier(bucket.deadline()).await.unwrap();
@@ -118,11 +121,11 @@ fn names() -> impl Iterator<Item = String> {
     (0..LISTED).map(|nth| format!("x{nth}"))
 }
 
-async fn valves(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn valves(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Rate");
     // No count expires meanwhile, even on a slow machine.
-    let retention = Retention { rate_window: SECOND * 60, ..settings.retention };
-    let valve = RateValve::open(store, &Settings { retention, ..settings.clone() }).await.unwrap();
+    let retention = RetentionSettings { rate_window: SECOND * 60, ..settings.retention };
+    let valve = RateValve::open(store, &BucketSettings { retention, ..settings.clone() }).await.unwrap();
     for operation in ["let one through, the first of its window", "let one through"] {
         let take = counted.of(operation, valve.allow("alpha", 2, SECOND, at())).await;
         assert_eq!(take.unwrap(), Permit::Allowed);
@@ -144,22 +147,22 @@ async fn valves(counted: &mut Counted, store: &Nats, settings: &Settings) {
     assert_eq!(counted.least("pull 10 that cool", async || cooldowns.active(at()).await).await.unwrap().len(), LISTED);
 }
 
-async fn company(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn company(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Config");
     let config = Activations::open(store, settings).await.unwrap();
     let origin =
-        Origin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at: at() };
+        RevisionOrigin { author: "ada".into(), author_kind: "operator".into(), source: "api".into(), created_at: at() };
     assert_eq!(counted.of("read the pointer", config.target()).await, Ok(None));
     for operation in ["activate the first revision", "activate another"] {
-        let proposal = Proposal::new("cfg-1", origin.clone());
+        let proposal = ActivationProposal::new("cfg-1", origin.clone());
         let told = counted.of(operation, config.activate(&proposal, "sealed".into(), at())).await;
-        assert!(matches!(told, Ok(Activation::Activated(_))), "{told:?}");
+        assert!(matches!(told, Ok(ActivationAnswer::Activated(_))), "{told:?}");
     }
-    let stale = Proposal { expect: Some("cfg-0".into()), ..Proposal::new("cfg-2", origin) };
+    let stale = ActivationProposal { expect: Some("cfg-0".into()), ..ActivationProposal::new("cfg-2", origin) };
     let told = counted.of("conflict: another revision is active", config.activate(&stale, "s".into(), at())).await;
-    assert!(matches!(told, Ok(Activation::Conflict(_))), "{told:?}");
+    assert!(matches!(told, Ok(ActivationAnswer::Conflict(_))), "{told:?}");
     let body = counted.of("read the body of the current revision", config.payload("cfg-1")).await;
-    assert!(matches!(body, Ok(Payload::Body(_))), "{body:?}");
+    assert!(matches!(body, Ok(RevisionBody::Body(_))), "{body:?}");
 
     counted.family("Status");
     let statuses = Statuses::open(store, settings).await.unwrap();
@@ -171,16 +174,16 @@ async fn company(counted: &mut Counted, store: &Nats, settings: &Settings) {
     assert_eq!(counted.least("read a fleet of 10", async || statuses.fleet().await).await.unwrap().nodes.len(), LISTED);
 }
 
-async fn work(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn work(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Claims on deliveries");
     let claims = DeliveryClaims::open(store, settings).await.unwrap();
     let (one, two) = (claims.attempt("slack", "x1").unwrap(), claims.attempt("slack", "x1").unwrap());
     let minute = 60 * SECOND;
-    assert_eq!(counted.of("claim, first", claims.claim(&one, minute, at())).await, Ok(Delivery::First));
+    assert_eq!(counted.of("claim, first", claims.claim(&one, minute, at())).await, Ok(DeliveryClaim::First));
     let seen = counted.of("claim, seen before", claims.claim(&two, minute, at())).await;
-    assert!(matches!(seen, Ok(Delivery::Seen { .. })), "{seen:?}");
+    assert!(matches!(seen, Ok(DeliveryClaim::Seen { .. })), "{seen:?}");
     let later = at() + minute;
-    assert_eq!(counted.of("claim, lapsed", claims.claim(&two, minute, later)).await, Ok(Delivery::First));
+    assert_eq!(counted.of("claim, lapsed", claims.claim(&two, minute, later)).await, Ok(DeliveryClaim::First));
     assert_eq!(counted.of("release one's own", claims.release(&two)).await, Ok(true));
     assert_eq!(counted.of("release nothing", claims.release(&one)).await, Ok(false));
 
@@ -198,47 +201,51 @@ async fn work(counted: &mut Counted, store: &Nats, settings: &Settings) {
     counted.family("Channels");
     let channels = Channels::open(store, settings).await.unwrap();
     for name in names().skip(1) {
-        assert!(matches!(channels.create(&Channel::open(&name, "ada", "bob", at())).await, Ok(Create::Created(_))));
+        assert!(matches!(
+            channels.create(&Channel::open(&name, "ada", "bob", at())).await,
+            Ok(CreateAnswer::Created(_))
+        ));
     }
     let told = counted.of("open", channels.create(&Channel::open("x0", "ada", "bob", at()))).await;
-    assert!(matches!(told, Ok(Create::Created(_))), "{told:?}");
+    assert!(matches!(told, Ok(CreateAnswer::Created(_))), "{told:?}");
     let told = counted.of("open what stands", channels.create(&Channel::open("x0", "ada", "bob", at()))).await;
-    assert!(matches!(told, Ok(Create::Exists(_))), "{told:?}");
+    assert!(matches!(told, Ok(CreateAnswer::Exists(_))), "{told:?}");
     assert!(counted.of("read", channels.get("x0")).await.unwrap().is_some());
     let told = counted.of("count a message", channels.count_message("x0")).await;
-    assert!(matches!(told, Ok(Passage::Open(_))), "{told:?}");
+    assert!(matches!(told, Ok(MessageAnswer::Open(_))), "{told:?}");
     assert_eq!(counted.least("list 10", async || channels.list().await).await.unwrap().len(), LISTED);
     let told = counted.of("close", channels.close("x0", at())).await;
-    assert!(matches!(told, Ok(Close::Closed(_))), "{told:?}");
+    assert!(matches!(told, Ok(CloseAnswer::Closed(_))), "{told:?}");
     assert_eq!(counted.least("list 10 with their ages", async || channels.aged().await).await.unwrap().len(), LISTED);
     assert_eq!(counted.of("purge one of 10", channels.purge(Duration::ZERO)).await, Ok(1));
 }
 
 /// Records that are created once, and followed threads.
-async fn once(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn once(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Fires");
     let fires = Fires::open(store, settings).await.unwrap();
-    assert_eq!(counted.of("claim", fires.claim_fire("standup", at())).await, Ok(Fire::Claimed));
-    assert_eq!(counted.of("claim what is taken", fires.claim_fire("standup", at())).await, Ok(Fire::Taken));
+    assert_eq!(counted.of("claim", fires.claim_fire("standup", at())).await, Ok(FireClaim::Claimed));
+    assert_eq!(counted.of("claim what is taken", fires.claim_fire("standup", at())).await, Ok(FireClaim::Taken));
 
     counted.family("Rebases");
     let rebases = Rebases::open(store, settings).await.unwrap();
     let rebase = RebaseRecord { seed: "t1".into(), at: at() };
-    let Change::Applied(version) = counted.of("record the first", rebases.upsert(&rebase, 0)).await.unwrap() else {
+    let ChangeAnswer::Applied(version) = counted.of("record the first", rebases.upsert(&rebase, 0)).await.unwrap()
+    else {
         panic!("none is recorded")
     };
     let told = counted.of("inherit where one is recorded", rebases.upsert(&rebase, 0)).await;
-    assert!(matches!(told, Ok(Change::Conflict(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Conflict(_))), "{told:?}");
     let told = counted.of("replace", rebases.upsert(&rebase, version)).await;
-    assert!(matches!(told, Ok(Change::Applied(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Applied(_))), "{told:?}");
     assert!(counted.of("read", rebases.get("t1")).await.unwrap().is_some());
 
     counted.family("Custody");
     let custody = Custody::open(store, settings).await.unwrap();
-    assert_eq!(counted.of("claim", custody.claim("b", "n1")).await, Ok(Copy::Keep));
+    assert_eq!(counted.of("claim", custody.claim("b", "n1")).await, Ok(CustodyAnswer::Keep));
     assert_eq!(
         counted.of("refused: returns the keeper", custody.claim("b", "n2")).await,
-        Ok(Copy::Delete("n1".into()))
+        Ok(CustodyAnswer::Delete("n1".into()))
     );
 
     counted.family("Objects");
@@ -251,36 +258,36 @@ async fn once(counted: &mut Counted, store: &Nats, settings: &Settings) {
 
     counted.family("Follows");
     let follows = Follows::open(store, settings).await.unwrap();
-    let thread = Thread { backend: "slack", handle: "alpha", channel: "C1", thread: "17" };
+    let thread = ChatThread { backend: "slack", handle: "alpha", channel: "C1", thread: "17" };
     counted.of("follow", follows.follow(&thread)).await.unwrap();
     assert_eq!(counted.of("ask", follows.following(&thread)).await, Ok(Following::Yes));
     assert_eq!(counted.of("unfollow", follows.unfollow(&thread)).await, Ok(true));
 }
 
 /// Buckets with one kind of record, each under its name.
-async fn named(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn named(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Sandbox runs");
     let runs = SandboxRuns::open(store, settings).await.unwrap();
     let run = |turn: &str| SandboxRun { turn: turn.into(), content: "1".into() };
     for name in names().skip(1) {
-        assert!(matches!(runs.create(&run(&name)).await, Ok(Create::Created(_))));
+        assert!(matches!(runs.create(&run(&name)).await, Ok(CreateAnswer::Created(_))));
     }
-    let Create::Created(version) = counted.of("create", runs.create(&run("x0"))).await.unwrap() else {
+    let CreateAnswer::Created(version) = counted.of("create", runs.create(&run("x0"))).await.unwrap() else {
         panic!("there is none")
     };
     let told = counted.of("update", runs.update(&run("x0"), version)).await;
-    let Ok(Change::Applied(now)) = told else { panic!("{told:?}") };
+    let Ok(ChangeAnswer::Applied(now)) = told else { panic!("{told:?}") };
     let told = counted.of("conflict: another write won", runs.update(&run("x0"), version)).await;
-    assert!(matches!(told, Ok(Change::Conflict(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Conflict(_))), "{told:?}");
     assert!(counted.of("read", runs.get("x0")).await.unwrap().is_some());
     assert_eq!(counted.least("list 10", async || runs.list().await).await.unwrap().len(), LISTED);
-    assert!(matches!(counted.of("delete", runs.delete("x0", now)).await, Ok(Change::Applied(_))));
+    assert!(matches!(counted.of("delete", runs.delete("x0", now)).await, Ok(ChangeAnswer::Applied(_))));
 
     counted.family("Secrets");
     let secrets = Secrets::open(store, settings).await.unwrap();
     let secret = |name: &str| {
-        let sealed = Sealed::new("sealed").unwrap();
-        Secret { name: name.into(), sealed, by: "ada".into(), at: at() }
+        let sealed = SealedValue::new("sealed").unwrap();
+        SecretRecord { name: name.into(), sealed, by: "ada".into(), at: at() }
     };
     for name in names().skip(1) {
         secrets.put(&secret(&name)).await.unwrap();
@@ -305,71 +312,72 @@ async fn named(counted: &mut Counted, store: &Nats, settings: &Settings) {
     let boxes = Mailboxes::open(store, settings).await.unwrap();
     let present = Mailbox::new("x0");
     for name in names().skip(1) {
-        assert!(matches!(boxes.create(&Mailbox::new(name)).await, Ok(Create::Created(_))));
+        assert!(matches!(boxes.create(&Mailbox::new(name)).await, Ok(CreateAnswer::Created(_))));
     }
-    let Create::Created(revision) = counted.of("record", boxes.create(&present)).await.unwrap() else {
+    let CreateAnswer::Created(revision) = counted.of("record", boxes.create(&present)).await.unwrap() else {
         panic!("it is not recorded")
     };
     let told = counted.of("record what is recorded", boxes.create(&present)).await;
-    assert!(matches!(told, Ok(Create::Exists(_))), "{told:?}");
+    assert!(matches!(told, Ok(CreateAnswer::Exists(_))), "{told:?}");
     let told = counted.of("stamp", boxes.update(&present.absent(at()), revision)).await;
-    let Ok(Change::Applied(revision)) = told else { panic!("{told:?}") };
+    let Ok(ChangeAnswer::Applied(revision)) = told else { panic!("{told:?}") };
     assert!(counted.of("read", boxes.get("x0")).await.unwrap().is_some());
     assert_eq!(counted.least("list 10", async || boxes.list().await).await.unwrap().len(), LISTED);
-    assert!(matches!(counted.of("delete", boxes.delete("x0", revision)).await, Ok(Change::Applied(_))));
+    assert!(matches!(counted.of("delete", boxes.delete("x0", revision)).await, Ok(ChangeAnswer::Applied(_))));
 }
 
-async fn positions(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn positions(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Positions");
     let p = Positions::open(store, settings).await.unwrap();
     let node = |node: &str| NodePosition { node: node.into(), domain: "work".into(), applied: 4, at: at() };
     for name in names().skip(1) {
-        assert!(matches!(p.nodes.upsert(&node(&name), 0).await, Ok(Change::Applied(_))));
+        assert!(matches!(p.nodes.upsert(&node(&name), 0).await, Ok(ChangeAnswer::Applied(_))));
     }
     let told = counted.of("record a node's first", p.nodes.upsert(&node("x0"), 0)).await;
-    let Ok(Change::Applied(revision)) = told else { panic!("{told:?}") };
+    let Ok(ChangeAnswer::Applied(revision)) = told else { panic!("{told:?}") };
     let told = counted.of("record a node's next", p.nodes.upsert(&node("x0"), revision)).await;
-    assert!(matches!(told, Ok(Change::Applied(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Applied(_))), "{told:?}");
     assert!(counted.of("read a node's", p.nodes.get(("x0", "work"))).await.unwrap().is_some());
     assert_eq!(counted.least("list 10 nodes", async || p.nodes.list().await).await.unwrap().len(), LISTED);
 
-    let hold = Hold { id: "h1".into(), by: "a backup".into(), pins: BTreeMap::new(), at: at() };
-    let Create::Created(revision) = counted.of("take a hold", p.holds.create(&hold)).await.unwrap() else {
+    let hold = LogHold { id: "h1".into(), by: "a backup".into(), pins: BTreeMap::new(), at: at() };
+    let CreateAnswer::Created(revision) = counted.of("take a hold", p.holds.create(&hold)).await.unwrap() else {
         panic!("it is free")
     };
-    assert!(matches!(counted.of("release a hold", p.holds.delete("h1", revision)).await, Ok(Change::Applied(_))));
+    assert!(matches!(counted.of("release a hold", p.holds.delete("h1", revision)).await, Ok(ChangeAnswer::Applied(_))));
 
     let terms = BTreeMap::from([("node.x0".to_owned(), 4)]);
-    let floor = Floor { domain: "work".into(), floor: 4, trim_to: 4, terms, blocked_by: None, at: at() };
+    let floor = TrimFloor { domain: "work".into(), floor: 4, trim_to: 4, terms, blocked_by: None, at: at() };
     let told = counted.of("publish a floor", p.floors.upsert(&floor, 0)).await;
-    assert!(matches!(told, Ok(Change::Applied(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Applied(_))), "{told:?}");
     assert_eq!(counted.least("list the floors", async || p.floors.list().await).await.unwrap().len(), 1);
 
     let operation =
-        Maintenance { log: "work".into(), operation: "o1".into(), by: "ada".into(), at: at(), state: 1.into() };
-    let Create::Created(revision) = counted.of("open an operation", p.maintenance.create(&operation)).await.unwrap()
+        LogMaintenance { log: "work".into(), operation: "o1".into(), by: "ada".into(), at: at(), state: 1.into() };
+    let CreateAnswer::Created(revision) =
+        counted.of("open an operation", p.maintenance.create(&operation)).await.unwrap()
     else {
         panic!("none is open")
     };
     let told = counted.of("refused: returns the open operation", p.maintenance.create(&operation)).await;
-    assert!(matches!(told, Ok(Create::Exists(_))), "{told:?}");
+    assert!(matches!(told, Ok(CreateAnswer::Exists(_))), "{told:?}");
     let told = counted.of("close an operation", p.maintenance.delete("work", revision)).await;
-    assert!(matches!(told, Ok(Change::Applied(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Applied(_))), "{told:?}");
 
-    let run = |run: &str| Admission { node: "n1".into(), incarnation: run.into(), at: at() };
+    let run = |run: &str| PublishAdmission { node: "n1".into(), incarnation: run.into(), at: at() };
     for (operation, incarnation) in
         [("admit a node's first run", "r1"), ("admit it again", "r1"), ("admit another run", "r2")]
     {
         counted.of(operation, p.admitted.admit(&run(incarnation))).await.unwrap();
     }
     let told = counted.of("forget a run", p.admitted.forget("n1", "r2")).await;
-    assert!(matches!(told, Ok(Change::Applied(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Applied(_))), "{told:?}");
     let ack = MaintenanceAck { operation: "o1".into(), node: "n1".into(), at: at() };
     let told = counted.of("acknowledge an operation", p.acks.create(&ack)).await;
-    assert!(matches!(told, Ok(Create::Created(_))), "{told:?}");
+    assert!(matches!(told, Ok(CreateAnswer::Created(_))), "{told:?}");
 }
 
-async fn pauses(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn pauses(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Paused seats");
     let pauses = SeatPauses::open(store, settings).await.unwrap();
     let pause = |handle: &str| {
@@ -377,13 +385,13 @@ async fn pauses(counted: &mut Counted, store: &Nats, settings: &Settings) {
         SeatPause { handle, by, why, at: at(), turn_stopped: false }
     };
     for name in names().skip(1) {
-        assert!(matches!(pauses.create(&pause(&name)).await, Ok(Create::Created(_))));
+        assert!(matches!(pauses.create(&pause(&name)).await, Ok(CreateAnswer::Created(_))));
     }
-    let Create::Created(revision) = counted.of("pause", pauses.create(&pause("x0"))).await.unwrap() else {
+    let CreateAnswer::Created(revision) = counted.of("pause", pauses.create(&pause("x0"))).await.unwrap() else {
         panic!("it is not paused")
     };
     let told = counted.of("pause what is paused", pauses.create(&pause("x0"))).await;
-    assert!(matches!(told, Ok(Create::Exists(_))), "{told:?}");
+    assert!(matches!(told, Ok(CreateAnswer::Exists(_))), "{told:?}");
     assert!(counted.of("read", pauses.get("x0")).await.unwrap().is_some());
     assert_eq!(counted.least("list 10", async || pauses.list().await).await.unwrap().len(), LISTED);
     let mut follow = pauses.watch();
@@ -391,12 +399,12 @@ async fn pauses(counted: &mut Counted, store: &Nats, settings: &Settings) {
         WatchEvent::Snapshot { entries, .. } => assert_eq!(entries.len(), LISTED),
         other => panic!("{other:?}"),
     }
-    assert!(matches!(counted.of("resume", pauses.resume("x0", revision)).await, Ok(Change::Applied(_))));
+    assert!(matches!(counted.of("resume", pauses.resume("x0", revision)).await, Ok(ChangeAnswer::Applied(_))));
     let told = counted.of("hear of a change", follow.next()).await;
     assert!(matches!(told, WatchEvent::Changed(_, None)), "{told:?}");
 }
 
-async fn inbox(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn inbox(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Inbox");
     let inbox = Inbox::open(store, settings).await.unwrap();
     let ledger = Ledger::open(store, settings).await.unwrap();
@@ -436,7 +444,7 @@ async fn inbox(counted: &mut Counted, store: &Nats, settings: &Settings) {
     counted.of("one delivery, from its sender to its removal", whole).await;
 }
 
-async fn budgets(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn budgets(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Budgets");
     let budgets = Budgets::open(store, settings).await.unwrap();
     let windows = Windows::at(at(), &Zone::parse("timezone", "UTC").unwrap()).unwrap();
@@ -447,9 +455,9 @@ async fn budgets(counted: &mut Counted, store: &Nats, settings: &Settings) {
         [("charge, the first of both scopes", true), ("charge", true), ("charge, refused", false)]
     {
         let gate = counted.of(operation, charge(40)).await;
-        assert_eq!(gate == Gate::Admitted, admitted, "{operation}: {gate:?}");
+        assert_eq!(gate == ChargeDecision::Admitted, admitted, "{operation}: {gate:?}");
     }
-    assert_eq!(counted.of("charge nothing", charge(0)).await, Gate::Admitted);
+    assert_eq!(counted.of("charge nothing", charge(0)).await, ChargeDecision::Admitted);
     counted.of("record spend after the fact", budgets.post_charge("alpha", 1, &windows)).await.unwrap();
     let later = at() + SignedDuration::from_secs(1);
     let refused = counted.of("turn a call away unmade", budgets.refuse("alpha", &windows, &caps, later)).await;
@@ -470,14 +478,14 @@ async fn budgets(counted: &mut Counted, store: &Nats, settings: &Settings) {
     assert_eq!(counted.least("list 10 scopes", async || budgets.usage(&windows).await).await.unwrap().len(), LISTED);
 }
 
-async fn changes(counted: &mut Counted, store: &Nats, settings: &Settings) {
+async fn changes(counted: &mut Counted, store: &NatsStore, settings: &BucketSettings) {
     counted.family("Crash brake and changes");
     let (brakes, journals) =
         (Brakes::open(store, settings).await.unwrap(), Journals::open(store, settings).await.unwrap());
     let at_work = AtWork { process: "n1:a".into(), seats: names().collect(), at: at() };
     counted.of("record the seats at work", brakes.begin(&at_work)).await.unwrap();
     let told = counted.of("count a process", brakes.set(&Brake::none("x0"), 0)).await;
-    assert!(matches!(told, Ok(Change::Applied(_))), "{told:?}");
+    assert!(matches!(told, Ok(ChangeAnswer::Applied(_))), "{told:?}");
     let crashes = counted.least("read before a start", async || brakes.crashes().await).await.unwrap();
     assert_eq!((crashes.at_work.len(), crashes.brakes.len()), (1, 1));
     counted.of("write a journal", journals.write(&Journal::new("n1"))).await.unwrap();

@@ -6,7 +6,7 @@
 mod families;
 mod leases;
 
-use engine::jetstream::{Cost, Meter};
+use engine::jetstream::{CostMeter, OperationCost};
 use tests::Brokers;
 use tokio::runtime::Runtime;
 
@@ -24,7 +24,7 @@ type Row = (String, u64, u64);
 #[derive(Default)]
 struct Counted {
     family: &'static str,
-    rows: Vec<(String, Cost)>,
+    rows: Vec<(String, OperationCost)>,
 }
 
 impl Counted {
@@ -34,7 +34,7 @@ impl Counted {
 
     fn of<T>(&mut self, operation: impl Into<String>, work: impl Future<Output = T>) -> impl Future<Output = T> {
         let operation = format!("{}: {}", self.family, operation.into());
-        let measured = Box::pin(Meter::measure(work));
+        let measured = Box::pin(CostMeter::measure(work));
         async {
             let (output, cost) = measured.await;
             self.rows.push((operation, cost));
@@ -48,7 +48,7 @@ impl Counted {
     async fn least<T, E>(&mut self, operation: &str, work: impl AsyncFn() -> Result<T, E>) -> Result<T, E> {
         let mut runs = Vec::new();
         for _ in 0..RUNS {
-            runs.push(Box::pin(Meter::measure(work())).await);
+            runs.push(Box::pin(CostMeter::measure(work())).await);
         }
         if runs.iter().any(|(output, _)| output.is_ok()) {
             runs.retain(|(output, _)| output.is_ok());
@@ -56,7 +56,7 @@ impl Counted {
         self.note_usual(operation, runs)
     }
 
-    fn note_usual<T>(&mut self, operation: &str, runs: Vec<(T, Cost)>) -> T {
+    fn note_usual<T>(&mut self, operation: &str, runs: Vec<(T, OperationCost)>) -> T {
         let (output, cost) = usual_run(runs);
         self.rows.push((format!("{}: {operation}", self.family), cost));
         output
@@ -65,7 +65,7 @@ impl Counted {
 
 /// Stale replicas, late replies and the checks of a base cost extra requests, so this keeps the runs with the fewest. Of those
 /// it takes the median of the rounds, because a late reply can also join two rounds.
-fn usual_run<T>(mut runs: Vec<(T, Cost)>) -> (T, Cost) {
+fn usual_run<T>(mut runs: Vec<(T, OperationCost)>) -> (T, OperationCost) {
     runs.sort_by_key(|(_, cost)| (cost.requests, cost.rounds));
     let fewest = runs[0].1.requests;
     let equal = runs.iter().take_while(|(_, cost)| cost.requests == fewest).count();

@@ -7,18 +7,23 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::key::{Filter, Key};
+use coordproto::key::{Key, KeyFilter};
 use coordproto::record::token_base::{self, BaseRecord, CEILING_STEP, TOKEN_LIMIT, TermState};
 use coordproto::slot::{DUTIES, EPOCHS, LEASES, Slot};
 use engine::env::{Env, Instant};
-use engine::lease::{CHECK_LIFETIME, Claim, Config, Lease, LeaseRequest, Leases, Refusal, Release, Renew};
-use engine::store::counting::{Calls, Counting};
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::memory::{Checkpoint, Memory, MemoryBucket};
-use engine::store::{Bucket, BucketSpec, Condition, Expect, Last, Put, Sent, Store, Write};
+use engine::lease::{
+    CHECK_LIFETIME, LeaseClaim, LeaseConfig, LeaseRequest, Leases, Refusal, ReleaseAnswer, RenewAnswer, Tenure,
+};
+use engine::store::any::AnyStore;
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::memory::{BucketCheckpoint, MemoryBucket, MemoryStore};
+use engine::store::{
+    Bucket, BucketSpec, ExpectedRevision, NewestVersion, PutAnswer, SendReply, Store, WriteCondition, WriteContent,
+};
 use futures_util::future::{join, join_all};
 use jiff::SignedDuration;
-use kit::{AnyStore, Hooked, Hooks};
+use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
 use tests::{held, refused, resource, terms};
 
@@ -33,20 +38,20 @@ const CLOCK_BEHIND: SignedDuration = SignedDuration::from_hours(-1);
 type Process = Leases<AnyStore>;
 
 /// A single replica has no deposed leader, so its openings would write no barrier.
-fn config() -> Config {
-    Config { replicas: 3, ..Config::default() }
+fn config() -> LeaseConfig {
+    LeaseConfig { replicas: 3, ..LeaseConfig::default() }
 }
 
 /// A store whose bases exist.
 struct Fleet {
     env: Env,
-    store: Memory,
+    store: MemoryStore,
 }
 
 impl Fleet {
     async fn start() -> Fleet {
         let env = Env::simulated(1, "2030-01-01T00:00:00Z".parse().unwrap());
-        let fleet = Fleet { store: Memory::new(env.clone()), env };
+        let fleet = Fleet { store: MemoryStore::new(env.clone()), env };
         fleet.process().await;
         fleet
     }
@@ -59,8 +64,8 @@ impl Fleet {
         Leases::open(self.env.clone(), &AnyStore::new(store), &config()).await.unwrap()
     }
 
-    async fn faulty_process(&self) -> (Faulty<Memory>, Process) {
-        let link = Faulty::new(self.store.clone(), self.env.clone(), |_| Fault::None);
+    async fn faulty_process(&self) -> (FaultyStore<MemoryStore>, Process) {
+        let link = FaultyStore::new(self.store.clone(), self.env.clone(), |_| Fault::None);
         (link.clone(), self.process_on(link).await)
     }
 
@@ -75,15 +80,15 @@ impl Fleet {
         process
     }
 
-    async fn counted_process(&self) -> (Counting<Memory>, Process) {
-        let counting = Counting::new(self.store.clone());
+    async fn counted_process(&self) -> (CountingStore<MemoryStore>, Process) {
+        let counting = CountingStore::new(self.store.clone());
         let process = self.process_on(counting.clone()).await;
         counting.take();
         (counting, process)
     }
 
     async fn bucket(&self, slot: &Slot) -> MemoryBucket {
-        let Config { prefix, lease_ttl, replicas } = config();
+        let LeaseConfig { prefix, lease_ttl, replicas } = config();
         self.store.open(&BucketSpec::of(slot, &prefix, lease_ttl, replicas)).await.unwrap()
     }
 
@@ -93,7 +98,7 @@ impl Fleet {
     }
 
     /// The bucket is away for as long as a check lasts, and returns without its last writes, under a leader with this clock.
-    async fn cut_power(&self, last_sync: Checkpoint, clock: SignedDuration) {
+    async fn cut_power(&self, last_sync: BucketCheckpoint, clock: SignedDuration) {
         last_sync.lose_later_writes();
         self.env.sleep(CHECK_LIFETIME).await;
         self.store.elect(clock);
@@ -111,14 +116,14 @@ impl Fleet {
     }
 }
 
-async fn claim(process: &Process, name: &str, owner: &str) -> Lease {
+async fn claim(process: &Process, name: &str, owner: &str) -> Tenure {
     held(process, &terms(process, name, owner)).await
 }
 
 /// The token of a tenure that is released at once.
 async fn next_token(process: &Process, name: &str) -> u64 {
     let lease = claim(process, name, "passing:1").await;
-    assert_eq!(process.release(&lease).await, Ok(Release::Released));
+    assert_eq!(process.release(&lease).await, Ok(ReleaseAnswer::Released));
     lease.epoch()
 }
 
@@ -130,14 +135,14 @@ async fn token_after_ten_tenures(process: &Process, name: &str) -> u64 {
     next_token(process, name).await
 }
 
-fn is_write_of_lock(call: &Call<'_>) -> bool {
-    (call.verb, call.about) == (Verb::Put, "lock.a")
+fn is_write_of_lock(call: &BucketCall<'_>) -> bool {
+    (call.verb, call.about) == (BucketVerb::Put, "lock.a")
 }
 
 /// Injects these faults into the next writes of [`LOCK`], in their order.
 fn at_writes(
     faults: impl IntoIterator<Item = Fault, IntoIter: Send + 'static>,
-) -> impl FnMut(&Call<'_>) -> Fault + Send + 'static {
+) -> impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static {
     let mut faults = faults.into_iter();
     move |call| if is_write_of_lock(call) { faults.next().unwrap_or(Fault::None) } else { Fault::None }
 }
@@ -146,7 +151,7 @@ fn at_writes(
 #[derive(Default)]
 struct DeposedLeaders {
     /// What the leader of `epochs` answers. `None` if it is the real one.
-    bases: Option<Mutex<HashMap<Key, Option<Last>>>>,
+    bases: Option<Mutex<HashMap<Key, Option<NewestVersion>>>>,
     /// What the leaders of the other buckets answer.
     terms: Option<Mutex<HashMap<String, TermState>>>,
 }
@@ -158,7 +163,7 @@ impl DeposedLeaders {
 }
 
 impl Hooks for DeposedLeaders {
-    fn last(&self, bucket: &str, key: &Key, last: Option<Last>) -> Option<Last> {
+    fn last(&self, bucket: &str, key: &Key, last: Option<NewestVersion>) -> Option<NewestVersion> {
         match &self.bases {
             Some(bases) if bucket.ends_with("_epochs") => bases.lock().entry(key.clone()).or_insert(last).clone(),
             _ => last,
@@ -176,10 +181,10 @@ impl Hooks for DeposedLeaders {
         &self,
         below: &impl Bucket,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> Result<Sent, Error> {
+    ) -> Result<SendReply, Error> {
         if *key == Key::barrier() {
             if let Some(bases) = self.bases.as_ref().filter(|_| below.name().ends_with("_epochs")) {
                 bases.lock().clear();
@@ -212,7 +217,7 @@ async fn new_term_gets_a_new_base_without_a_pause_and_leases_keep_their_tokens()
         assert!(fleet.base(slot).await.base > old.base && last_token > old.ceiling, "{name}");
         assert_eq!(process.get(kept.resource()).await.unwrap().expect("held").epoch, kept.epoch());
         assert_eq!(claim(&process, name, "n1:1").await.epoch(), kept.epoch());
-        assert_eq!(process.renew(&kept).await, Ok(Renew::Extended));
+        assert_eq!(process.renew(&kept).await, Ok(RenewAnswer::Extended));
     }
 }
 
@@ -252,7 +257,7 @@ async fn ceiling_is_raised_before_a_token_above_it_is_granted() {
     for round in 0..3 {
         // A purge moves the sequence as a million writes do. The five claims then cross the ceiling.
         let ceiling = fleet.base(&DUTIES).await.ceiling;
-        duties.purge_all(&Filter::every(), ceiling - first.base - 2).await.unwrap();
+        duties.purge_all(&KeyFilter::every(), ceiling - first.base - 2).await.unwrap();
         for number in 0..5 {
             lost = claim(&process, &format!("lock:{round}-{number}"), "n1:1").await.epoch();
             let stored = fleet.base(&DUTIES).await;
@@ -355,7 +360,7 @@ async fn claim_whose_base_changes_before_its_grant_claims_again() {
     };
     let (lease, first_token) = join(Box::pin(claim(&slow, LOCK, "n2:1")), Box::pin(meanwhile)).await;
     assert!(first_token < lost && lost < lease.epoch(), "{first_token}, {lost}, {}", lease.epoch());
-    assert_eq!(slow.renew(&lease).await, Ok(Renew::Extended));
+    assert_eq!(slow.renew(&lease).await, Ok(RenewAnswer::Extended));
 }
 
 /// The monotonic clock stands still while a machine sleeps.
@@ -385,12 +390,12 @@ async fn claim_whose_check_has_lapsed_keeps_its_write_and_its_deadline_under_the
 #[tokio::test(start_paused = true)]
 async fn claim_whose_check_lapses_during_its_write_checks_again() {
     let fleet = Fleet::start().await;
-    let link = Faulty::new(fleet.store.clone(), fleet.env.clone(), at_writes([Fault::Delay(CHECK_LIFETIME * 2)]));
-    let counting = Counting::new(link);
+    let link = FaultyStore::new(fleet.store.clone(), fleet.env.clone(), at_writes([Fault::Delay(CHECK_LIFETIME * 2)]));
+    let counting = CountingStore::new(link);
     let slow = fleet.process_on(counting.clone()).await;
     counting.take();
     claim(&slow, LOCK, "n1:1").await;
-    assert_eq!(counting.take(), Calls { put: 1, read: 1, standing: 1, ..Calls::default() });
+    assert_eq!(counting.take(), RequestCounts { put: 1, read: 1, standing: 1, ..RequestCounts::default() });
 }
 
 /// The opening after the write takes longer than the lease lasts, and a peer claims it meanwhile.
@@ -401,7 +406,7 @@ async fn claim_that_is_confirmed_after_its_ttl_grants_nothing() {
     let peer = fleet.process().await;
     fleet.env.sleep(CHECK_LIFETIME).await;
     link.choose(|call| match call.verb {
-        Verb::Read if call.bucket.ends_with("_epochs") => Fault::Delay(CHECK_LIFETIME * 2),
+        BucketVerb::Read if call.bucket.ends_with("_epochs") => Fault::Delay(CHECK_LIFETIME * 2),
         _ => Fault::None,
     });
     let short = LeaseRequest::new(resource(LOCK), "n1:1", CHECK_LIFETIME);
@@ -424,7 +429,10 @@ async fn claims_share_one_check_in_700_ms() {
         join_all(names.iter().map(|name| claim(&process, name, "n1:1"))).await;
         fleet.settle().await;
         let calls = counting.take();
-        assert_eq!(calls, Calls { put: 25, read: calls.read, standing: calls.read, ..Calls::default() });
+        assert_eq!(
+            calls,
+            RequestCounts { put: 25, read: calls.read, standing: calls.read, ..RequestCounts::default() }
+        );
         checks.push(calls.read);
     }
     assert_eq!(checks, [0, 0, 0, 1, 0, 0, 0, 1]);
@@ -436,9 +444,9 @@ async fn first_burst_that_finds_no_record_reads_no_clock() {
     let (counting, process) = fleet.counted_process().await;
     let requests = Vec::from_iter((0..5).map(|number| terms(&process, &format!("lock:{number}"), "n1:1")));
     for answer in process.claim_all(&requests).await {
-        assert!(matches!(answer, Ok(Claim::Held(_))), "{answer:?}");
+        assert!(matches!(answer, Ok(LeaseClaim::Held(_))), "{answer:?}");
     }
-    assert_eq!(counting.take(), Calls { copy: 1, put: 5, ..Calls::default() });
+    assert_eq!(counting.take(), RequestCounts { copy: 1, put: 5, ..RequestCounts::default() });
 }
 
 /// The bucket loses a release, and a peer's claim gets its revision.
@@ -487,16 +495,17 @@ async fn claim_does_not_continue_an_earlier_tenure_that_a_loss_brings_back() {
     let process = fleet.process().await;
     let duties = fleet.bucket(&DUTIES).await;
     let earlier = claim(&process, LOCK, "ann").await;
-    assert_eq!(process.renew(&earlier).await, Ok(Renew::Extended));
+    assert_eq!(process.renew(&earlier).await, Ok(RenewAnswer::Extended));
     let last_sync = duties.checkpoint();
-    assert_eq!(process.release(&earlier).await, Ok(Release::Released));
+    assert_eq!(process.release(&earlier).await, Ok(ReleaseAnswer::Released));
     let lost = next_token(&process, LOCK).await;
     fleet.cut_power(last_sync, RIGHT_CLOCK).await;
     // The record gets a later revision than the lost ones, so the process does not take it for a stale read.
     let record = duties.get(earlier.resource().key()).await.unwrap().unwrap().value.unwrap();
     for _ in 0..5 {
-        let put = duties.put(earlier.resource().key(), Write::Value(record.clone()), Expect::Any).await;
-        assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");
+        let put =
+            duties.put(earlier.resource().key(), WriteContent::Value(record.clone()), ExpectedRevision::Any).await;
+        assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
     }
     assert!(claim(&process, LOCK, "ann").await.epoch() > lost);
 }
@@ -511,7 +520,7 @@ async fn repeated_claim_keeps_a_token_of_the_current_base() {
         let lease = claim(&first, LOCK, "ann").await;
         let second = if has_old_base { idle } else { fleet.process().await };
         assert_eq!(claim(&second, LOCK, "ann").await.epoch(), lease.epoch());
-        assert_eq!(first.renew(&lease).await, Ok(Renew::Extended));
+        assert_eq!(first.renew(&lease).await, Ok(RenewAnswer::Extended));
     }
 }
 

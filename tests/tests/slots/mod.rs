@@ -5,11 +5,9 @@ mod example;
 mod pages;
 mod uses;
 
-use std::path::Path;
-
 use coordproto::slot::{SLOTS, Slot};
 use engine::env::Env;
-use engine::store::memory::Memory;
+use engine::store::memory::MemoryStore;
 use tests::Fixture;
 use tokio::runtime::Builder;
 
@@ -18,14 +16,26 @@ use crate::tidy::tree;
 /// The command that regenerates both pages.
 const REWRITE: &str = "UPDATE=1 cargo test -p tests --test docs slots::";
 
-/// Files in the families' folder that contain no family.
-const NO_FAMILY: [&str; 4] = ["buckets", "conversations", "mod", "table"];
+/// Files in the families' folders that contain no family of their own, or several.
+const NO_FAMILY: [&str; 6] = ["buckets", "conversations", "mod", "revisions", "table", "tests"];
 
-/// A record family: its file in the engine, and what it uses.
+/// The crates with families, each with its folder of them, and the file that declares them.
+const FAMILY_FOLDERS: [(&str, &str, &str); 2] = [
+    ("engine", "engine/src/slots/", "engine/src/slots/mod.rs"),
+    ("crewlet_state", "engine/node/state/src/slots/", "engine/node/state/src/slots.rs"),
+];
+
+/// The same for the records.
+const RECORD_FOLDERS: [(&str, &str, &str); 2] = [
+    ("coordproto", "coordproto/src/record/", "coordproto/src/record/mod.rs"),
+    ("nodeproto", "engine/node/proto/src/record/", "engine/node/proto/src/record.rs"),
+];
+
+/// A record family: its file in the engine or the node, and what it uses.
 struct Family {
     /// The path from the workspace root.
     path: String,
-    /// The file name without its extension.
+    /// The Rust path of its module.
     module: String,
     text: String,
 }
@@ -33,43 +43,43 @@ struct Family {
 impl Family {
     /// Every family, including the leases.
     fn all() -> Vec<Family> {
-        let mut families = Vec::new();
-        for file in tree::files(&[".rs"]) {
-            let module = match file.path.strip_prefix("engine/src/slots/").and_then(|rest| rest.strip_suffix(".rs")) {
-                Some(module) if !module.contains('/') && !NO_FAMILY.contains(&module) => module.to_owned(),
-                None if file.path == "engine/src/lease/mod.rs" => "lease".to_owned(),
-                _ => continue,
-            };
-            families.push(Family { path: file.path, module, text: file.text });
-        }
-        families
+        let module_of = |path: &str| {
+            if path == "engine/src/lease/mod.rs" {
+                return Some("engine::lease".to_owned());
+            }
+            FAMILY_FOLDERS.iter().find_map(|(package, folder, _)| {
+                let name = path.strip_prefix(folder)?.strip_suffix(".rs")?;
+                (!name.contains('/') && !NO_FAMILY.contains(&name)).then(|| format!("{package}::slots::{name}"))
+            })
+        };
+        let family =
+            |file: tree::File| Some(Family { module: module_of(&file.path)?, path: file.path, text: file.text });
+        tree::files(&[".rs"]).into_iter().filter_map(family).collect()
     }
 
     /// Whether the family, or one of its records, names the slot.
     fn stands_on(&self, slot: &Slot) -> bool {
         let name = slot.name.to_uppercase();
-        imports(&self.text, "coordproto::slot").contains(&name)
-            || self.records().iter().any(|record| imports(&tree::read(record), "crate::slot").contains(&name))
+        let names_it =
+            |text: &str| ["coordproto::slot", "crate::slot"].iter().any(|path| imports(text, path).contains(&name));
+        names_it(&self.text) || self.records().iter().any(|record| names_it(&tree::read(record)))
     }
 
     fn records(&self) -> Vec<String> {
-        let there =
-            |name: &String| Path::new(&format!("{}/coordproto/src/record/{name}.rs", tree::top().display())).is_file();
-        // Several families share this module, so it is not a record.
-        let mut names: Vec<String> =
-            imports(&self.text, "coordproto::record").into_iter().filter(|name| name != "keyed").collect();
-        names.retain(there);
-        names.dedup();
-        names.into_iter().map(|name| format!("coordproto/src/record/{name}.rs")).collect()
+        let mut paths = Vec::new();
+        for (package, folder, _) in RECORD_FOLDERS {
+            // Several families share `keyed`, so it is not a record.
+            let names = imports(&self.text, &format!("{package}::record")).into_iter().filter(|name| name != "keyed");
+            paths.extend(names.map(|name| format!("{folder}{name}.rs")));
+        }
+        paths.retain(|path| tree::top().join(path).is_file());
+        paths.dedup();
+        paths
     }
 
     fn cases(&self) -> Vec<String> {
-        let mut uses = vec![format!("engine::slots::{}::", self.module)];
-        if self.module == "lease" {
-            uses = vec!["engine::lease::".to_owned()];
-        }
         let all = tree::files(&[".rs"]).into_iter().filter(|file| file.path.starts_with("tests/src/cases/"));
-        let own = all.filter(|file| uses.iter().any(|name| file.text.contains(name.as_str())));
+        let own = all.filter(|file| file.text.contains(&format!("{}::", self.module)));
         own.map(|file| file.path).collect()
     }
 }
@@ -111,7 +121,8 @@ fn every_family_has_its_files_and_its_lines() {
     for slot in SLOTS {
         assert!(families.iter().any(|family| family.stands_on(slot)), "no family stands on {}", slot.name);
     }
-    let (records, slots) = (tree::read("coordproto/src/record/mod.rs"), tree::read("engine/src/slots/mod.rs"));
+    let records: String = RECORD_FOLDERS.iter().map(|(.., declarations)| tree::read(declarations)).collect();
+    let slots: String = FAMILY_FOLDERS.iter().map(|(.., declarations)| tree::read(declarations)).collect();
     let (cases, contract) = (tree::read("tests/src/cases/mod.rs"), tree::read("tests/tests/contract.rs"));
     let stem =
         |path: &str| path.rsplit('/').next().and_then(|name| name.strip_suffix(".rs")).unwrap_or_default().to_owned();
@@ -122,7 +133,7 @@ fn every_family_has_its_files_and_its_lines() {
         for record in family.records() {
             assert!(records.contains(&format!("pub mod {};", stem(&record))), "{record}");
         }
-        assert!(family.module == "lease" || slots.contains(&format!("pub mod {};", family.module)), "{name}");
+        assert!(family.module == "engine::lease" || slots.contains(&format!("pub mod {};", stem(name))), "{name}");
         assert!(!family.cases().is_empty(), "{name} has no contract");
         for case in family.cases() {
             assert!(cases.contains(&format!("pub mod {};", stem(&case))), "{case}");
@@ -132,7 +143,7 @@ fn every_family_has_its_files_and_its_lines() {
             );
         }
     }
-    assert_eq!(families.len(), 25, "a page that names every family's places has looked at every family");
+    assert_eq!(families.len(), 27, "a page that names every family's places has looked at every family");
 }
 
 /// The example family passes its own case.
@@ -141,7 +152,7 @@ fn the_family_of_the_page_keeps_its_contract() {
     let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
         let env = Env::seeded(1);
-        let store = Memory::new(env.clone());
+        let store = MemoryStore::new(env.clone());
         let fixture = Fixture { env, store, prefix: "example".to_owned(), replicas: 1, leaps: true, counts: true };
         example::cases::a_newcomer_is_greeted_once(fixture).await;
     });

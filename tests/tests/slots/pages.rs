@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use coordproto::slot::{Age, OnUnknown, RemovedBy, Retention, SLOTS, Slot, spoken};
+use coordproto::slot::{BucketAge, OnUnknown, RemovedBy, RetentionSettings, SLOTS, Slot, spoken};
 
 use super::example::GREETINGS;
 use crate::tidy::tree;
@@ -57,8 +57,8 @@ Rebases, sandbox runs, objects and the state log's positions serve subsystems th
 ";
 
 fn age(slot: &Slot) -> String {
-    match (&slot.age, slot.age.of(&Retention::default())) {
-        (Age::LeaseTtl | Age::RateWindows(_) | Age::ReconcileIntervals(_), Some(age)) => {
+    match (&slot.age, slot.age.of(&RetentionSettings::default())) {
+        (BucketAge::LeaseTtl | BucketAge::RateWindows(_) | BucketAge::ReconcileIntervals(_), Some(age)) => {
             format!("{} ({})", slot.age, spoken(age))
         }
         _ => slot.age.to_string(),
@@ -69,7 +69,7 @@ fn removed_by(slot: &Slot) -> String {
     match (slot.removed_by, &slot.age) {
         (RemovedBy::Age, _) => "its age".to_owned(),
         (RemovedBy::Nothing, _) => "never removed".to_owned(),
-        (RemovedBy::Operations(who), Age::None) => who.to_owned(),
+        (RemovedBy::Operations(who), BucketAge::None) => who.to_owned(),
         (RemovedBy::Operations(who), _) => format!("{who}; else its age"),
     }
 }

@@ -19,7 +19,7 @@ const NODE: &[(&str, &str, &str)] = &[
     ("channels", "the asks between seats", ".channels()"),
     ("fires", "the due times of schedules", ".fires()"),
     ("secrets", "the company's secrets", ".secrets()"),
-    ("integrations", "the status of each integration", ".integrations()"),
+    ("integrations", "the status of each integration", ".registrations()"),
     ("mailboxes", "the seats that left the company", ".mailboxes()"),
     ("follows", "the Slack threads that a seat follows", ".follows()"),
     ("custody", "the keeper of each batch of events", ".custody()"),
@@ -47,7 +47,7 @@ pub(super) fn of(slot: &Slot) -> (Option<&'static str>, Option<&'static str>) {
 #[test]
 fn page_of_the_slots_says_what_the_nodes_code_uses() {
     let files = tree::files(&[".rs"]).into_iter();
-    let node = files.filter(|file| file.path.starts_with("engine/node/src/") && !file.path.contains("/tests"));
+    let node = files.filter(|file| file.path.starts_with("engine/node/") && !file.path.contains("/tests"));
     let code: String =
         node.flat_map(|file| file.text.split("#[cfg(test)]\nmod tests {").next().map(str::to_owned)).collect();
     for slot in SLOTS {
@@ -57,7 +57,7 @@ fn page_of_the_slots_says_what_the_nodes_code_uses() {
         assert!(code.contains(piece), "no node uses {slot} any more: its code lacks {piece}");
     }
     for (slot, _) in LIBRARY {
-        for piece in [format!("slots::{slot}"), format!(".{slot}()")] {
+        for piece in [format!("engine::slots::{slot}"), format!(".{slot}()")] {
             assert!(!code.contains(&piece), "a node uses {slot} now: its code has {piece}");
         }
     }

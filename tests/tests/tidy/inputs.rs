@@ -10,14 +10,14 @@ const READS: [&str; 4] = ["env::var(", "fs::read(", "fs::read_to_string(", "io::
 /// The files that may use them, and what they read. A line that names `/proc` needs no entry.
 const ALLOWED: [(&str, &str); 17] = [
     ("engine/src/input.rs", "the reader itself"),
-    ("engine/src/broker/blocks.rs", "the broker's data"),
-    ("engine/src/broker/damage.rs", "the broker's data"),
+    ("engine/node/cluster/src/broker/blocks.rs", "the broker's data"),
+    ("engine/node/cluster/src/broker/damage.rs", "the broker's data"),
     ("engine/src/broker/directory.rs", "files below /proc"),
     ("engine/src/broker/kept.rs", "the broker's own notes"),
-    ("engine/src/broker/replica.rs", "the broker's data"),
-    ("engine/src/broker/survivor.rs", "the broker's data"),
-    ("engine/node/src/cluster/backup/cold.rs", "the node's own note"),
-    ("engine/node/src/cluster/backup/leases.rs", "the node's own export"),
+    ("engine/node/cluster/src/broker/replica.rs", "the broker's data"),
+    ("engine/node/cluster/src/broker/survivor.rs", "the broker's data"),
+    ("engine/node/cluster/src/backup/cold.rs", "the node's own note"),
+    ("engine/node/cluster/src/backup/leases.rs", "the node's own export"),
     ("engine/node/src/duties/backups.rs", "the node's own note"),
     ("engine/node/src/cli/guard.rs", "a pipe from its parent"),
     ("engine/node/src/run/earlier.rs", "the node's own note"),
@@ -30,11 +30,8 @@ const ALLOWED: [(&str, &str); 17] = [
 
 #[test]
 fn input_passes_the_one_reader() {
-    let is_program = |path: &str| {
-        ["engine/src/", "engine/node/src/", "engine/node/mcp/src/", "loadgen/src/"]
-            .iter()
-            .any(|top| path.starts_with(top))
-    };
+    let is_program =
+        |path: &str| path.contains("/src/") && path.starts_with("engine/") || path.starts_with("loadgen/src/");
     let is_test = |path: &str| path.ends_with("/tests.rs") || path.contains("/tests/");
     let mut readers = Vec::new();
     for file in tree::files(&[".rs"]).into_iter().filter(|file| is_program(&file.path) && !is_test(&file.path)) {

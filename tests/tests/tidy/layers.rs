@@ -10,7 +10,7 @@ const ENGINE: [&[&str]; 10] = [
     &["tasks"],
     &["runtime"],
     &["env"],
-    &["backoff", "bursts", "clocks", "distance", "election"],
+    &["backoff", "bursts", "clocks", "distance", "failover"],
     &["broker", "jetstream"],
     &["broadcast", "metrics"],
     &["store"],
@@ -18,31 +18,20 @@ const ENGINE: [&[&str]; 10] = [
     &["coordination"],
 ];
 
-/// The same for the node, as its `lib.rs` shows them.
-const NODE: [&[&str]; 16] = [
-    &["api", "support"],
-    &["client"],
-    &["local", "plane", "runtime"],
-    &["mail", "observe"],
-    &["seal", "seats"],
-    &["cluster"],
-    &["status"],
-    &["control"],
-    &["mcp"],
-    &["turn"],
-    &["inbox"],
-    &["duties"],
-    &["http"],
-    &["config"],
-    &["run"],
-    &["cli"],
-];
+/// The same for the crates of the node, as each `lib.rs` shows them. The compiler keeps the order between those crates.
+const NODE: [&[&str]; 8] =
+    [&["api_error"], &["client"], &["control"], &["duties"], &["http"], &["config"], &["run"], &["cli"]];
+const NODE_STATE: [&[&str]; 5] =
+    [&["support"], &["applied", "database", "slots"], &["fleet_store", "stage"], &["mail", "observe"], &["seal"]];
+const NODE_AGENTS: [&[&str]; 3] = [&["mcp", "seats"], &["turn"], &["inbox"]];
 
 /// The same for the groups of the load generator.
 const LOADGEN: [&[&str]; 8] =
     [&["support"], &["measure"], &["results"], &["harness"], &["nodes"], &["scenarios"], &["driver"], &["cli"]];
 
-/// Only tests compile it, and the seams that lead to it.
+const NODE_CRATES: [&str; 4] = ["engine/node", "engine/node/agents", "engine/node/cluster", "engine/node/state"];
+
+/// Only tests compile it.
 const SIMULATION: &str = "engine/node/src/sim/";
 
 /// The product's files in a package, with their paths below `src`, and without their comments and unit tests.
@@ -51,6 +40,7 @@ fn sources(root: &str) -> Vec<(String, String)> {
         let path = file.path.strip_prefix(root)?.strip_prefix("/src/")?;
         let is_test = path.ends_with("tests.rs")
             || path.contains("/tests/")
+            || path.starts_with("tests/")
             || path == "testing.rs"
             || file.path.starts_with(SIMULATION);
         let code = file.text.split("#[cfg(test)]\nmod tests {").next()?;
@@ -68,7 +58,7 @@ fn imports(root: &str, depth: usize) -> BTreeMap<(String, String), String> {
         for rest in code.split("crate::").skip(1).filter(|_| !["lib", "main", "bin"].contains(&from)) {
             let to = rest.split(|c: char| !c.is_alphanumeric() && !"_:".contains(c)).next().unwrap_or_default();
             let to = &*Vec::from_iter(to.split("::").take(depth)).join("::");
-            if !to.is_empty() && to != from && (root, to) != ("engine/node", "sim") {
+            if !to.is_empty() && to != from {
                 found.entry((from.to_owned(), to.to_owned())).or_insert_with(|| format!("{root}/src/{path}"));
             }
         }
@@ -94,6 +84,8 @@ fn engine_module_imports_only_lower_layers() {
 #[test]
 fn node_module_imports_only_lower_layers() {
     check_layers("engine/node", &NODE);
+    check_layers("engine/node/state", &NODE_STATE);
+    check_layers("engine/node/agents", &NODE_AGENTS);
 }
 
 #[test]
@@ -114,16 +106,16 @@ fn reaches_through_control_and_ignored_tests_only_become_fewer() {
 fn node_asks_and_takes_duties_through_one_helper_each() {
     let users = |calls: &[&str]| -> Vec<String> {
         let uses = |(_, code): &(String, String)| calls.iter().any(|call| code.contains(call));
-        sources("engine/node").into_iter().filter(uses).map(|(path, _)| path).collect()
+        NODE_CRATES.into_iter().flat_map(sources).filter(uses).map(|(path, _)| path).collect()
     };
-    assert_eq!(users(&["broadcast.ask(", "broadcast().ask(", "Broadcast::ask"]), ["plane/ask.rs"]);
+    assert_eq!(users(&["broadcast.ask(", "broadcast().ask(", "Broadcast::ask"]), ["fleet_store/ask.rs"]);
     // The first is the lock that lets one node stop at a time.
-    assert_eq!(users(&["store.acquire("]), ["control/stopping.rs", "plane/duty.rs"]);
+    assert_eq!(users(&["store.acquire("]), ["control/stopping.rs", "fleet_store/duty.rs"]);
 }
 
 fn check_layers(package: &str, layers: &[&[&str]]) {
     let imports = imports(package, 1);
-    assert!(imports.len() > 20, "only {} imports were found", imports.len());
+    assert!(imports.len() >= layers.len(), "only {} imports were found", imports.len());
     let layer = |name: &str| layers.iter().position(|modules| modules.contains(&name));
     for ((from, to), path) in &imports {
         let (Some(above), Some(below)) = (layer(from), layer(to)) else {
@@ -135,10 +127,10 @@ fn check_layers(package: &str, layers: &[&[&str]]) {
 
 #[test]
 fn module_imports_are_not_circular() {
-    for package in ["coordproto", "engine", "engine/node", "engine/node/mcp", "loadgen", "loadgen/testbed", "benches"] {
-        let mut imports = imports(package, if package == "loadgen" { 2 } else { 1 });
-        // The one known circle: a provider's failure reads its wait as a cooldown does.
-        imports.retain(|(_, to), path| (&**path, &**to) != ("coordproto/src/chat/failure.rs", "record"));
+    let others =
+        ["coordproto", "engine", "engine/node/mcp", "engine/node/proto", "loadgen", "loadgen/testbed", "benches"];
+    for package in others.into_iter().chain(NODE_CRATES) {
+        let imports = imports(package, if package == "loadgen" { 2 } else { 1 });
         let circular = imports.iter().filter(|((from, to), _)| reached(&imports, to).contains(from.as_str()));
         let circular: Vec<String> = circular.map(|((from, to), path)| format!("{from} → {to} in {path}")).collect();
         assert!(circular.is_empty(), "{package}: {} circular imports:\n{}", circular.len(), circular.join("\n"));

@@ -53,6 +53,25 @@ fn libraries_accept_compatible_versions_of_their_dependencies() {
     assert!(!libraries.contains("\"="));
 }
 
+/// A program with one lock compiles no company, agent or node's broker.
+#[test]
+fn libraries_depend_on_no_crate_of_the_node() {
+    for library in ["coordproto", "engine"] {
+        let manifest = tree::read(&format!("{library}/Cargo.toml"));
+        let of_node = |line: &&str| ["crewlet", "nodeproto", "mcp-client"].iter().any(|name| line.starts_with(name));
+        assert_eq!(manifest.lines().find(of_node), None, "{library}");
+    }
+}
+
+/// `.ci/planted` runs rarely, and a rewrite of the code must not wait for it to notice.
+#[test]
+fn planted_bugs_name_text_that_exists() {
+    for row in tree::read("tests/planted.txt").lines().filter(|row| !row.starts_with('#')) {
+        let [bug, _, path, text, _] = row.split(" § ").collect::<Vec<_>>()[..] else { panic!("five columns: {row}") };
+        assert!(tree::read(path).contains(text), "{bug}: {path} lacks {text}");
+    }
+}
+
 /// A longer file is hard to read and should be split.
 #[test]
 fn no_file_is_too_long() {
@@ -75,6 +94,7 @@ fn no_unknown_is_collapsed() {
         path.starts_with("engine/src/lease/")
             || path.starts_with("engine/src/store/")
             || path.starts_with("engine/src/slots/")
+            || path.starts_with("engine/node/state/src/slots/")
             || path == "coordproto/src/lease.rs"
             || path == "coordproto/src/listing.rs"
     };

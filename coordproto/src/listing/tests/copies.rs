@@ -89,7 +89,7 @@ fn spread(
             all.extend(copied);
         }
         assert_eq!(missing, [], "the leader has what it names");
-        let listed = live(all, &Class::seat().filter()).into_iter();
+        let listed = live(all, &KeyClass::seat().filter()).into_iter();
         Ok(listed.map(|(key, version)| (key, version.revision)).collect())
     };
     let listed = listed();

@@ -140,7 +140,7 @@ fn drain(before: &[Step], during: &[Step], lag: usize, ill: Ill, without: Withou
     let since = if without == Without::Since { 0 } else { since };
     let listed = FullScan { entries, others: 0, last, after }.whole(since);
     drain.listed = listed.map(|entries| {
-        let listed = live(entries, &Class::seat().filter()).into_iter();
+        let listed = live(entries, &KeyClass::seat().filter()).into_iter();
         listed.map(|(key, version)| (key, version.revision)).collect()
     });
     drain

@@ -7,7 +7,7 @@ use super::*;
 /// A stream at one instant.
 #[derive(Clone, Debug, Default)]
 struct Stream {
-    records: BTreeMap<u64, (Key, Version)>,
+    records: BTreeMap<u64, (Key, KeyVersion)>,
     last: u64,
 }
 
@@ -28,35 +28,35 @@ impl Stream {
         self.records.retain(|_, (held, _)| *held != key(name));
     }
 
-    fn head(&self) -> Head {
+    fn head(&self) -> StreamHead {
         let state =
             StreamState { clock: Timestamp::UNIX_EPOCH, last_seq: self.last, records: self.records.len() as u64 };
-        Head::new(state, self.records.keys().next().copied().unwrap_or(self.last + 1), 0, Origin::default())
+        StreamHead::new(state, self.records.keys().next().copied().unwrap_or(self.last + 1), 0, StreamOrigin::default())
     }
 
-    fn index(&self) -> Index {
-        Index::of_keys(self.records.values().map(|(key, _)| key.clone()).collect(), self.head().stream)
+    fn index(&self) -> KeyIndex {
+        KeyIndex::of_keys(self.records.values().map(|(key, _)| key.clone()).collect(), self.head().stream)
     }
 
-    fn tail(&self, mirror: &Mirror) -> Vec<(Key, Version)> {
+    fn tail(&self, mirror: &BucketMirror) -> Vec<(Key, KeyVersion)> {
         self.records.range(mirror.cursor() + 1..).map(|(_, entry)| entry.clone()).collect()
     }
 
-    fn live(&self) -> Vec<(Key, Version)> {
-        live(self.records.values().cloned().collect(), &Filter::every())
+    fn live(&self) -> Vec<(Key, KeyVersion)> {
+        live(self.records.values().cloned().collect(), &KeyFilter::every())
     }
 }
 
 /// One round, with the head of `leader` and the records of `replica`.
-fn round(mirror: &mut Mirror, leader: &Stream, replica: &Stream) -> Result<Finding, Cause> {
+fn round(mirror: &mut BucketMirror, leader: &Stream, replica: &Stream) -> Result<MirrorProof, Cause> {
     let mut round = mirror.begin(&leader.head())?;
     mirror.apply(&mut round, &replica.tail(mirror));
     Ok(mirror.judge(&round))
 }
 
-fn mirror_of(stream: &Stream) -> Mirror {
-    let mut mirror = Mirror::default();
-    assert_eq!(round(&mut mirror, stream, stream), Ok(Finding::Proved));
+fn mirror_of(stream: &Stream) -> BucketMirror {
+    let mut mirror = BucketMirror::default();
+    assert_eq!(round(&mut mirror, stream, stream), Ok(MirrorProof::Proved));
     mirror
 }
 
@@ -71,14 +71,14 @@ fn tail_with_a_hole_proves_nothing() {
     leader.write("a", Some("3"));
     let mut catching_up = before.clone();
     catching_up.purge("a");
-    assert_eq!(round(&mut mirror, &before, &catching_up), Ok(Finding::Hole));
+    assert_eq!(round(&mut mirror, &before, &catching_up), Ok(MirrorProof::Hole));
     assert_eq!(mirror.revision(&key("a")), 2, "older than the head");
     assert!(mirror.needs_barrier());
-    assert_eq!(round(&mut mirror, &leader, &catching_up), Ok(Finding::Behind));
+    assert_eq!(round(&mut mirror, &leader, &catching_up), Ok(MirrorProof::Behind));
     mirror.confirm(leader.last);
     assert_eq!(round(&mut mirror, &before, &leader), Err(Cause::Stale { answered: 5, known: 6 }), "a deposed leader");
-    assert_eq!(round(&mut mirror, &leader, &leader), Ok(Finding::Proved));
-    assert_eq!((mirror.live(&Filter::every()), mirror.needs_barrier()), (leader.live(), false));
+    assert_eq!(round(&mut mirror, &leader, &leader), Ok(MirrorProof::Proved));
+    assert_eq!((mirror.live(&KeyFilter::every()), mirror.needs_barrier()), (leader.live(), false));
 }
 
 #[test]
@@ -92,32 +92,32 @@ fn older_head_with_the_matching_count_is_stale() {
     let mut head = leader.head();
     head.first_seq = 2;
     let surplus = mirror.begin(&head).unwrap();
-    assert_eq!(mirror.judge(&surplus), Finding::Surplus);
-    assert_eq!(mirror.keys(&Filter::every()), older.head().stream.records);
+    assert_eq!(mirror.judge(&surplus), MirrorProof::Surplus);
+    assert_eq!(mirror.keys(&KeyFilter::every()), older.head().stream.records);
     assert_eq!(round(&mut mirror, &older, &older), Err(Cause::Stale { answered: 1, known: 2 }));
     mirror.prune(&leader.index());
-    assert_eq!(round(&mut mirror, &leader, &leader), Ok(Finding::Proved));
-    assert_eq!(mirror.live(&Filter::every()), leader.live());
+    assert_eq!(round(&mut mirror, &leader, &leader), Ok(MirrorProof::Proved));
+    assert_eq!(mirror.live(&KeyFilter::every()), leader.live());
 }
 
 #[test]
 fn replica_that_lost_a_record_leaves_the_mirror_short() {
     let leader = Stream::of(&["a", "b", "c"]);
-    let (mut damaged, mut mirror) = (leader.clone(), Mirror::default());
+    let (mut damaged, mut mirror) = (leader.clone(), BucketMirror::default());
     damaged.purge("b");
-    assert_eq!(round(&mut mirror, &leader, &damaged), Ok(Finding::Hole));
-    assert_eq!(round(&mut mirror, &leader, &leader), Ok(Finding::Short));
+    assert_eq!(round(&mut mirror, &leader, &damaged), Ok(MirrorProof::Hole));
+    assert_eq!(round(&mut mirror, &leader, &leader), Ok(MirrorProof::Short));
 }
 
 #[test]
 fn records_beyond_the_head_are_listed_and_not_counted() {
     let leader = Stream::of(&["a", "b"]);
-    let (mut later, mut mirror) = (leader.clone(), Mirror::default());
+    let (mut later, mut mirror) = (leader.clone(), BucketMirror::default());
     later.write("c", Some("v"));
     later.write("d", None);
-    assert_eq!(round(&mut mirror, &leader, &later), Ok(Finding::Proved));
-    assert_eq!(mirror.live(&Filter::every()), later.live());
-    assert!(mirror.has_marker(&Filter::every()) && !mirror.has_marker(&Filter::only(&key("c"))));
+    assert_eq!(round(&mut mirror, &leader, &later), Ok(MirrorProof::Proved));
+    assert_eq!(mirror.live(&KeyFilter::every()), later.live());
+    assert!(mirror.has_marker(&KeyFilter::every()) && !mirror.has_marker(&KeyFilter::only(&key("c"))));
     assert_eq!(round(&mut mirror, &leader, &later), Err(Cause::Stale { answered: 2, known: 4 }));
 }
 
@@ -155,7 +155,7 @@ impl Model {
     }
 
     /// A replica's tail. It may be stale and cut short, and may have dropped what the leader has replaced since.
-    fn tail(&mut self, mirror: &Mirror) -> Vec<(Key, Version)> {
+    fn tail(&mut self, mirror: &BucketMirror) -> Vec<(Key, KeyVersion)> {
         let at = self.any(0);
         let mut tail = self.states[at].tail(mirror);
         if self.below(2) == 0 {
@@ -170,7 +170,7 @@ impl Model {
 fn proved_mirror_has_the_leaders_records_in_random_histories() {
     let (mut proved, mut refused) = (0, 0);
     for seed in 0..300 {
-        let (mut model, mut mirror) = (Model { states: vec![Stream::default()], seed }, Mirror::default());
+        let (mut model, mut mirror) = (Model { states: vec![Stream::default()], seed }, BucketMirror::default());
         // After a hole, a barrier rules out the heads from before it.
         let mut least = 0;
         for _ in 0..100 {
@@ -185,25 +185,25 @@ fn proved_mirror_has_the_leaders_records_in_random_histories() {
                 continue;
             };
             for _ in 0..4 {
-                if mirror.judge(&round) == Finding::Behind {
+                if mirror.judge(&round) == MirrorProof::Behind {
                     mirror.apply(&mut round, &model.tail(&mirror));
                 }
             }
             match mirror.judge(&round) {
-                Finding::Proved => {
+                MirrorProof::Proved => {
                     proved += 1;
-                    let up_to_head = |(_, version): &(Key, Version)| version.revision <= leader.last;
-                    let listed: Vec<_> = mirror.live(&Filter::every()).into_iter().filter(up_to_head).collect();
+                    let up_to_head = |(_, version): &(Key, KeyVersion)| version.revision <= leader.last;
+                    let listed: Vec<_> = mirror.live(&KeyFilter::every()).into_iter().filter(up_to_head).collect();
                     let mut want = leader.live();
                     want.retain(|(key, _)| mirror.revision(key) <= leader.last);
                     assert_eq!(listed, want, "seed {seed}");
                 }
-                Finding::Surplus => {
+                MirrorProof::Surplus => {
                     let at = model.any(0);
                     mirror.prune(&model.states[at].index());
                 }
-                Finding::Short => mirror = Mirror::default(),
-                Finding::Behind | Finding::Hole => {}
+                MirrorProof::Short => mirror = BucketMirror::default(),
+                MirrorProof::Behind | MirrorProof::Hole => {}
             }
         }
     }

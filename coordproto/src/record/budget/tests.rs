@@ -1,16 +1,19 @@
 use super::*;
-use crate::tally::{Charge, charge_all};
+use crate::tally::{TokenCharge, charge_all};
 use crate::window::{Windows, Zone};
 
 fn record() -> BudgetRecord {
-    let spend = |label: &str, spent| Spend { label: label.parse().unwrap(), spent, refused_at: None };
+    let spend = |label: &str, spent| WindowSpend { label: label.parse().unwrap(), spent, refused_at: None };
     BudgetRecord {
         slots: ByPeriod {
-            day: Spend { refused_at: Some("2026-09-23T10:00:00.5Z".parse().unwrap()), ..spend("2026-09-23", 101) },
+            day: WindowSpend {
+                refused_at: Some("2026-09-23T10:00:00.5Z".parse().unwrap()),
+                ..spend("2026-09-23", 101)
+            },
             week: spend("2026-W39", 9_007_199_254_740_993),
             month: spend("2026-09", u64::MAX),
         },
-        batches: Batches::default(),
+        batches: CountedBatches::default(),
         newer: Map::new(),
     }
 }
@@ -29,7 +32,7 @@ fn what_a_newer_build_keeps_beside_is_written_back_by_every_charge() {
     let zone = Zone::parse("timezone", "UTC").unwrap();
     let windows = Windows::at("2026-09-23T12:00:00Z".parse().unwrap(), &zone).unwrap();
     let read = BudgetRecord::decode(wire.as_bytes()).unwrap();
-    let (written, _) = charge_all(Some(&read), &[Charge::Post { tokens: 1, windows: &windows }]);
+    let (written, _) = charge_all(Some(&read), &[TokenCharge::Post { tokens: 1, windows: &windows }]);
     let written = written.unwrap();
     assert_eq!(written.slots.day.spent, 102);
     assert_eq!(written.newer, read.newer);
@@ -77,9 +80,9 @@ fn what_is_not_a_whole_record_is_unknown() {
 
 #[test]
 fn a_scope_is_one_segment_and_comes_back_byte_for_byte() {
-    let seat = |handle: &str| Scope::Seat(handle.into());
+    let seat = |handle: &str| BudgetScope::Seat(handle.into());
     for (scope, want) in [
-        (Scope::Org, "org"),
+        (BudgetScope::Org, "org"),
         (seat("alpha"), "seat=3Aalpha"),
         (seat("org"), "seat=3Aorg"),
         (seat("A.B"), "seat=3AA=2EB"),
@@ -88,12 +91,12 @@ fn a_scope_is_one_segment_and_comes_back_byte_for_byte() {
         (seat("é *"), "seat=3A=C3=A9=20=2A"),
     ] {
         let key = scope.key().unwrap();
-        assert_eq!((key.as_str(), Scope::of(&key)), (want, Some(scope)));
+        assert_eq!((key.as_str(), BudgetScope::of(&key)), (want, Some(scope)));
     }
     for handle in ["", &"a".repeat(5000)] {
         assert_eq!(seat(handle).key().unwrap_err().what, "seat", "{handle}");
     }
     for raw in ["alpha", "org.a", "seat=3A", "seat=3Aa.b", "seat.a"] {
-        assert_eq!(Scope::of(&Key::parse(raw).unwrap()), None, "{raw}");
+        assert_eq!(BudgetScope::of(&Key::parse(raw).unwrap()), None, "{raw}");
     }
 }

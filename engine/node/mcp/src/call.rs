@@ -1,12 +1,12 @@
-//! One call of a tool, and what is known about its outcome. Uses [`crate::content`]. Tests: `engine/node/src/turn/tests/tools`.
+//! One call of a tool, and what is known about its outcome. Uses [`crate::content`]. Tests: `engine/node/agents/src/turn/tests/tools`.
 
 use std::time::Duration;
 
-use coordproto::record::conversation::ConversationKey;
 use coordproto::record::status::cut;
 use engine::env::Env;
 use engine::tasks;
 use futures_util::future::BoxFuture;
+use nodeproto::record::conversation::ConversationKey;
 use rmcp::model::{
     CallToolRequest, CallToolRequestParams, CancelledNotificationParam, ClientRequest, JsonObject, RequestId,
     ServerResult,

@@ -1,4 +1,4 @@
-//! Tells a connection to list its server's tools again. Tests: `engine/node/src/turn/tests/tools`.
+//! Tells a connection to list its server's tools again. Tests: `engine/node/agents/src/turn/tests/tools`.
 
 use tokio::sync::watch;
 

@@ -1,6 +1,6 @@
 //! The connection to an MCP server over either transport: its handshake, and its list of tools.
 //!
-//! Tests: `engine/node/src/turn/tests/tools`.
+//! Tests: `engine/node/agents/src/turn/tests/tools`.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -268,7 +268,7 @@ impl Client {
                 if is_remote {
                     return error;
                 }
-                tracing::warn!(target: "crewlet::mcp::client", server, error, "mcp_tools_not_listed");
+                tracing::warn!(target: "crewlet_agents::mcp::client", server, error, "mcp_tools_not_listed");
                 probes = true;
             }
         };

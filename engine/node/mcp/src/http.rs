@@ -1,4 +1,4 @@
-//! The HTTP requests to an MCP server, and what their failures say about a call. Tests: `engine/node/src/turn/tests/tools/http.rs`.
+//! The HTTP requests to an MCP server, and what their failures say about a call. Tests: `engine/node/agents/src/turn/tests/tools/http.rs`.
 //!
 //! rmcp logs the errors of its transport. So the URL stays here, and no error quotes the server.
 

@@ -1,9 +1,12 @@
-//! A node's connection to one MCP server, over a child's pipes or Streamable HTTP. `crewlet::mcp` starts and restarts the servers.
+//! A node's connection to one MCP server, over a child's pipes or Streamable HTTP. `crewlet_agents::mcp` starts and restarts the servers.
 //!
 //! It is a crate of its own, so that the node's compiler never sees rmcp's generic code. Keep it that way: a public function here
 //! has no type parameters, and returns a boxed future. An `async fn` would be compiled in the crate that polls it.
 //!
-//! Tests: in each file, and `engine/node/src/turn/tests/tools`.
+//! Tests: in each file, and `engine/node/agents/src/turn/tests/tools`.
+
+// It serves this repository's programs and tests, and has no promised API.
+#![cfg_attr(not(internal_docs), doc(hidden))]
 
 mod call;
 mod changes;
@@ -14,7 +17,7 @@ mod http;
 mod lines;
 mod message;
 #[cfg(test)]
-#[path = "../../../../coordproto/tests/parsers/mutants.rs"]
+#[path = "../../proto/tests/parsers/mutants.rs"]
 mod mutants;
 mod readable;
 mod transport;

@@ -1,6 +1,6 @@
 //! The last step before rmcp reads a message. It drops what it cannot parse, and the call would wait for its timeout.
 //!
-//! Uses [`crate::message`]. Tests: `engine/node/src/turn/tests/tools/texts.rs`.
+//! Uses [`crate::message`]. Tests: `engine/node/agents/src/turn/tests/tools/texts.rs`.
 
 use std::borrow::Cow;
 

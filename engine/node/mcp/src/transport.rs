@@ -1,6 +1,6 @@
 //! Opens a connection over each of the two transports.
 //!
-//! Uses [`crate::client`] for the handshake. Tests: `engine/node/src/turn/tests/tools`.
+//! Uses [`crate::client`] for the handshake. Tests: `engine/node/agents/src/turn/tests/tools`.
 
 use std::sync::Arc;
 

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use coordproto::record::outcome::{CallResult, End};
 use engine::env::Env;
+use nodeproto::api::messages::{MessageState, OutcomeView};
+use nodeproto::record::outcome::{CallResult, End};
 
 use super::client::{Client, CommandResult, SeatArg, segment};
 use super::exit::Exit;
 use super::output::{Answer, Output, print_text, tell};
 use super::values::duration;
-use crate::api::messages::{MessageState, OutcomeView};
 use crate::http::messages::why::RUNNING;
 
 /// How long the first request waits, and each later one. The reason of a wait is printed between two requests.

@@ -1,6 +1,6 @@
 //! `crewlet backup` and `crewlet restore`.
 //!
-//! Uses [`crate::cluster::backup`] over `client`. Tests: `engine/node/tests/node/backup.rs`.
+//! Uses [`crewlet_cluster::backup`] over `client`. Tests: `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -8,9 +8,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::backup::{Cursor, Keys, Manifest, Page, Restored};
+use coordproto::listing::PageCursor;
+use crewlet_cluster::backup::transfer::{self, Steps};
+use crewlet_cluster::backup::{self, Error, cold};
 use engine::env::Env;
 use engine::tasks;
+use nodeproto::backup::{Keys, Manifest, Page, Restored};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderValue};
 use serde::Serialize;
@@ -20,8 +23,6 @@ use serde_json::json;
 use super::client::{Client, CommandResult, Connection, Request, usage};
 use super::exit::Exit;
 use super::output::{Answer, cell, print, table, tell, time};
-use crate::cluster::backup::transfer::{self, Steps};
-use crate::cluster::backup::{self, Error, cold};
 use crate::config;
 
 /// How long a step is repeated while the node or its store is away, and the pause between two tries.
@@ -192,7 +193,7 @@ fn decode<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Error> {
 impl Steps for Remote {
     type Error = Exit;
 
-    async fn page(&self, part: &str, cursor: Cursor) -> CommandResult<(Page, Bytes)> {
+    async fn page(&self, part: &str, cursor: PageCursor) -> CommandResult<(Page, Bytes)> {
         let numbers = [("after", cursor.after), ("read", cursor.read), ("counted", cursor.counted)];
         let mut query = numbers.map(|(name, number)| (name, number.to_string())).to_vec();
         query.extend(cursor.revision.map(|id| ("revision", id)));

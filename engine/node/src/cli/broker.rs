@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use engine::broker::{BrokerError, Cluster, Settings, Store, SyncInterval};
+use engine::broker::{BrokerError, ClusterOptions, DataLocation, EmbeddedCluster, SyncInterval};
 use engine::env::Env;
 
 use super::exit::Exit;
@@ -73,14 +73,14 @@ pub(crate) async fn run(args: Args) -> ExitCode {
         }
     };
     let store = match (args.store_dir, args.memory) {
-        (Some(dir), _) => Store::Kept(dir),
-        (None, true) => Store::Memory,
-        (None, false) => Store::Temporary,
+        (Some(dir), _) => DataLocation::Kept(dir),
+        (None, true) => DataLocation::Memory,
+        (None, false) => DataLocation::Temporary,
     };
-    let settings = Settings { store, sync: args.sync_interval, ..Settings::new(args.members) };
+    let settings = ClusterOptions { store, sync: args.sync_interval, ..ClusterOptions::new(args.members) };
 
     let started = tokio::select! {
-        started = Box::pin(Cluster::start(settings, Env::system())) => started,
+        started = Box::pin(EmbeddedCluster::start(settings, Env::system())) => started,
         // Dropping the unfinished start kills and reaps the servers.
         signal = interrupts.next() => {
             tracing::info!("broker_start_interrupted");
@@ -115,7 +115,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
 }
 
 /// Waits until the running members are no longer a majority.
-async fn majority_lost(cluster: &Cluster) {
+async fn majority_lost(cluster: &EmbeddedCluster) {
     let mut exits = cluster.exit_feed();
     let members = cluster.members();
     let lost = |_: &Vec<_>| members.iter().filter(|member| member.is_running()).count() <= members.len() / 2;
@@ -127,7 +127,7 @@ async fn majority_lost(cluster: &Cluster) {
 
 /// Prints the error to standard error at any log level, and returns the exit code.
 fn failed(error: &BrokerError) -> ExitCode {
-    crate::observe::log::say(&format!("crewlet broker: {error}"));
+    crewlet_state::observe::log::say(&format!("crewlet broker: {error}"));
     match error {
         BrokerError::Settings(_) => Exit::Usage,
         BrokerError::Binary(_)

@@ -2,10 +2,11 @@
 //!
 //! Uses `client`. Tests: in this file, and `engine/node/tests/http/cli.rs`.
 
+use nodeproto::api::budgets::{BudgetView, WindowView};
+
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{cell, or_dash, print, table, time};
-use crate::api::budgets::{BudgetView, WindowView};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use coordproto::record::change::{Change, Kind};
 use engine::env::Env;
+use nodeproto::api::fleet::Changes;
+use nodeproto::record::change::{Change, Kind};
 
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{print, table, tell, time};
 use super::values::duration;
-use crate::api::fleet::Changes;
 
 /// How far the journals go back at most.
 const RECORDED_FOR: Duration = Duration::from_secs(7 * 86_400);

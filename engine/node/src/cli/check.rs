@@ -102,5 +102,5 @@ fn describe(Checked { file, kind, valid, problems, warnings }: &Checked) -> Stri
         Some(FileKind::Node) if *valid => lines.push(format!("{file}: a valid node file")),
         _ => {}
     }
-    lines.iter().map(|line| format!("{}\n", coordproto::terminal::line(line))).collect()
+    lines.iter().map(|line| format!("{}\n", nodeproto::terminal::line(line))).collect()
 }

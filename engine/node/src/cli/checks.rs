@@ -5,7 +5,7 @@
 use std::collections::HashSet;
 use std::path::Path;
 
-use coordproto::company::{self, Company, Problem};
+use nodeproto::company::{self, Company, Problem};
 use serde_json::Value;
 
 use crate::control::accept::check_size;

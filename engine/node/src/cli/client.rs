@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use crewlet_state::support::outbound;
+use nodeproto::api::config::Verdict;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Method, StatusCode, Url};
 use serde::Deserialize;
@@ -16,13 +18,11 @@ use serde_json::Value;
 use super::exit::Exit;
 use super::output::{Answer, Output, cell, tell, tell_lines};
 use super::variables::{Sourced, SourcedText};
-use crate::api::config::Verdict;
-use crate::api::error::ApiError;
+use crate::api_error::ApiError;
 pub(crate) use crate::client::segment;
 use crate::client::{self, RawReply, is_not_listening, root_cause, why_unreachable};
 use crate::config;
 use crate::http::extract::Warnings;
-use crate::support::outbound;
 
 /// How long a node may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(35);

@@ -6,8 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
-use coordproto::company::{FieldChange, Plan, Preview, may_have_masks};
 use engine::env::Env;
+use nodeproto::api::config::{
+    Active, Confirmed, Fate, NOTHING_TO_CONFIRM, Progress, Revision, Rollout, Row, Rows, Undone,
+};
+use nodeproto::company::{FieldChange, Plan, Preview, may_have_masks};
 use reqwest::Method;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue, IF_MATCH};
 use serde::Deserialize;
@@ -19,7 +22,6 @@ use super::exit::{EXIT_CODES, Exit};
 use super::offline::{Found, Stopped, UNCHANGED};
 use super::output::{Answer, Output, cell, print, print_data, print_text, table, tell, time};
 use super::values::{count, duration, whole_seconds};
-use crate::api::config::{Active, Confirmed, Fate, NOTHING_TO_CONFIRM, Progress, Revision, Rollout, Row, Rows, Undone};
 use crate::control::document::TEXT_BYTES_MAX;
 
 /// How often `--wait` asks for the progress.
@@ -228,8 +230,8 @@ pub(crate) async fn run(Asks { command, connection }: Asks<Command>) -> CommandR
             let diff = client.ask_text(Method::GET, &path, Request { query: &query, ..Request::default() }).await?;
             print_text(output, &diff.into(), String::clone);
         }
-        Command::Schema { node: false } => print_data::<Value>(output, &coordproto::company::schema().into()),
-        Command::Schema { node: true } => print_data::<Value>(output, &coordproto::node_file::schema().into()),
+        Command::Schema { node: false } => print_data::<Value>(output, &nodeproto::company::schema().into()),
+        Command::Schema { node: true } => print_data::<Value>(output, &nodeproto::node_file::schema().into()),
     }
     Ok(Exit::Done)
 }

@@ -3,14 +3,14 @@
 //! Uses `client`. Tests: `engine/node/tests/node/together/desk.rs`.
 
 use clap::Subcommand;
-use coordproto::record::conversation::ConversationKey;
+use nodeproto::api::messages::{ConversationLog, Conversations, Erased};
+use nodeproto::record::conversation::ConversationKey;
 use reqwest::Method;
 
 use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment};
 use super::exit::Exit;
 use super::output::{Answer, Output, print, print_text, table, tell, time};
 use super::seat_log::exchanges;
-use crate::api::messages::{ConversationLog, Conversations, Erased};
 
 #[derive(Subcommand)]
 pub(crate) enum Command {

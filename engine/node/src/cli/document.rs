@@ -5,8 +5,8 @@
 use std::io;
 use std::path::Path;
 
-use coordproto::company::Problem;
 use coordproto::input::bytes;
+use nodeproto::company::Problem;
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde::Deserialize;
@@ -16,7 +16,7 @@ use serde_json::Value;
 use super::client::{Client, CommandResult, Request, usage};
 use super::exit::Exit;
 use super::output::{Answer, tell};
-use crate::api::error::ApiError;
+use crate::api_error::ApiError;
 use crate::cli::checks;
 use crate::control::document::{Finding, Parsed, TEXT_BYTES_MAX};
 

@@ -4,12 +4,13 @@
 
 mod follow;
 
+use crewlet_state::database::EventQuery;
+use nodeproto::api::events::{Event, Rows};
+
 use super::client::{Client, CommandResult, Connection, segment};
 use super::exit::Exit;
 use super::output::{Answer, cell, print, print_data, table, time};
 use super::values::count;
-use crate::api::events::{Event, Rows};
-use crate::local::EventQuery;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -2,11 +2,12 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/http/cli.rs`.
 
+use nodeproto::api::node::Explained;
+use nodeproto::api::seats::SeatState;
+
 use super::client::{Client, CommandResult, Connection, segment, usage};
 use super::exit::Exit;
 use super::output::{print, table, time, with_times};
-use crate::api::node::Explained;
-use crate::api::seats::SeatState;
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordproto::fault::{Fault, Kind};
-use coordproto::record::change::{self, FleetChange};
-use coordproto::wait::Group;
 use engine::env::Env;
+use nodeproto::api::fleet::{Changes, FleetReport, FleetView, Inventory, Margin, NodeView, ServerState};
+use nodeproto::api::seats::UnplaceableView;
+use nodeproto::fault::{Fault, Kind};
+use nodeproto::record::change::{self, FleetChange};
+use nodeproto::wait::Group;
 
 use super::client::{Client, CommandResult, Connection};
 use super::exit::Exit;
 use super::output::{Output, or_dash, print, table, time, with_times};
-use crate::api::fleet::{Changes, FleetReport, FleetView, Inventory, Margin, NodeView, ServerState};
-use crate::api::seats::UnplaceableView;
 
 /// How many free seats are named, and how many that no node may hold for one reason.
 const NAMED_MAX: usize = 20;

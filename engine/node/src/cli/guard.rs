@@ -1,4 +1,4 @@
-//! The guard of a process group. Uses [`crate::support::group`], which explains it.
+//! The guard of a process group. Uses [`crewlet_state::support::group`], which explains it.
 
 use std::io;
 use std::process::ExitCode;

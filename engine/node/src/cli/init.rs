@@ -1,10 +1,12 @@
 //! `crewlet init`: the files of a new cluster, of a further node, and new certificates.
 //!
-//! Uses [`crate::cluster::setup`]. Tests: `engine/node/tests/node/unattended/init.rs`.
+//! Uses [`crewlet_cluster::setup`]. Tests: `engine/node/tests/node/unattended/init.rs`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use crewlet_cluster::certificates::{has_only_leaves, read_credentials};
+use crewlet_cluster::setup::{Error, Host, Setup};
 use engine::broker::JoinCredential;
 use engine::env::Env;
 
@@ -12,8 +14,6 @@ use super::client::{CommandResult, usage};
 use super::exit::Exit;
 use super::output::{self, cell, tell, time};
 use super::values::{count, duration};
-use crate::cluster::certificates::{has_only_leaves, read_credentials};
-use crate::cluster::setup::{Error, Host, Setup};
 
 /// The text below the flags in `--help`.
 pub(crate) const AFTER_HELP: &str = "\

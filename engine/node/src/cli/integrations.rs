@@ -5,13 +5,13 @@
 use std::fmt::Write;
 
 use clap::Subcommand;
-use coordproto::record::delivery::dropped::Dropped;
+use nodeproto::api::integrations::{IntegrationList, IntegrationView};
+use nodeproto::record::delivery::dropped::Dropped;
 use serde_json::json;
 
 use super::client::{Client, CommandResult, Connection, segment};
 use super::exit::Exit;
 use super::output::{or_dash, print, table, time};
-use crate::api::integrations::{IntegrationList, IntegrationView};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

@@ -2,7 +2,7 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/node/faults/fitness.rs`.
 
-use coordproto::members::LeadersMoved;
+use nodeproto::members::LeadersMoved;
 use reqwest::Method;
 
 use super::client::{Client, CommandResult, Request, segment};

@@ -2,13 +2,13 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/node/together/operated_leases.rs`.
 
+use nodeproto::api::leases::{BarLease, BarredLease, EndLease, LeaseList, ReleasedLease};
 use serde::de::DeserializeOwned;
 
 use super::client::{Client, CommandResult, Connection, Request, segment, usage};
 use super::exit::Exit;
 use super::output::{Answer, or_dash, print, table, tell, time};
-use crate::api::error::ApiError;
-use crate::api::leases::{BarLease, BarredLease, EndLease, LeaseList, ReleasedLease};
+use crate::api_error::ApiError;
 use crate::http::lease_bars::ONLY_FENCING;
 
 #[derive(clap::Args)]

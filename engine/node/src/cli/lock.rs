@@ -16,6 +16,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitCode, ExitStatus};
 use std::time::Duration;
 
+use crewlet_state::observe::log;
 use engine::coordination::Connect;
 use engine::env::Env;
 use engine::{Acquire, Error};
@@ -31,7 +32,6 @@ use super::exit::{self, Exit, OF_LOCK};
 use super::output::cell;
 use super::values::duration;
 use crate::client::leases::Nodes;
-use crate::observe::log;
 
 /// The nodes or the brokers gave no trustworthy answer.
 const UNKNOWN: u8 = OF_LOCK + Exit::Unknown as u8;
@@ -169,7 +169,7 @@ async fn from_brokers(
     name: &str,
     (ttl, wait): (Duration, Duration),
 ) -> Result<Tenure, Failed> {
-    let coordination = connect.leases_only().await?;
+    let coordination = connect.await?;
     // A claim that is cancelled at once could use up a fencing token.
     if !wait.is_zero()
         && let Ok(lease) = env.within(env.now() + wait, coordination.wait_for(name, ttl)).await

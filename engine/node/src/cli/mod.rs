@@ -52,10 +52,10 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
+use crewlet_state::observe::log;
 
 use self::client::Asks;
 use self::exit::{EXIT_CODES, Exit};
-use crate::observe::log;
 
 /// Invalid arguments, or an invalid environment variable.
 const USAGE: u8 = 2;
@@ -161,7 +161,7 @@ enum Command {
     #[command(after_help = run::AFTER_HELP)]
     Run(run::Args),
     /// Kills a process group when the process that started it dies.
-    #[command(name = crate::support::group::GUARD, hide = true)]
+    #[command(name = crewlet_state::support::group::GUARD, hide = true)]
     Guard,
     /// Starts the command of `crewlet lock`, and kills it when its lease ends.
     #[command(name = lock::guard::NAME, hide = true)]

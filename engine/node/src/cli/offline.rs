@@ -5,8 +5,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use coordproto::company::{Plan, Preview};
+use crewlet_state::database::{Database, DatabaseError, Fault};
 use engine::env::Env;
+use nodeproto::company::{Plan, Preview};
 use serde_json::json;
 
 use super::client::{CommandResult, DEFAULT_API, usage};
@@ -15,7 +16,6 @@ use super::exit::Exit;
 use super::output::{Output, cell, print, tell};
 use crate::config::{Settings, process_variable};
 use crate::control::{ActivateError, Author, AuthorKind, Offline, SecretError};
-use crate::local::{Fault, Local, LocalError};
 
 /// The answer to a document that is active already.
 pub(crate) const UNCHANGED: &str = "unchanged: nothing was written\n";
@@ -36,7 +36,7 @@ pub(crate) enum Found {
     Stopped(Box<Opened>),
     /// A node holds the database. `api` is the address in its file, if it has an API.
     Running {
-        error: LocalError,
+        error: DatabaseError,
         api: Option<String>,
     },
 }
@@ -85,7 +85,7 @@ impl Stopped {
         settings.warn();
         let env = Env::system();
         let path = settings.store;
-        let local = match Local::open(&path, env.clone()).await {
+        let local = match Database::open(&path, env.clone()).await {
             Ok(local) => local,
             Err(error) if matches!(error.fault, Fault::InUse { .. }) => {
                 let api = settings.api.map(|api| address(&api.host, api.port, settings.certificate.is_some()));

@@ -1,14 +1,14 @@
 //! Prints answers: as tables for people, or as the node's JSON for programs.
 //!
 //! Every command prints through this file, which escapes what a terminal would obey. A reader such as `head` may end before
-//! the output does. That is no error. Uses [`coordproto::terminal`]. Tests: in this file, and `engine/node/tests/node/terminal.rs`.
+//! the output does. That is no error. Uses [`nodeproto::terminal`]. Tests: in this file, and `engine/node/tests/node/terminal.rs`.
 
 use std::io::Write;
 use std::os::fd::AsFd;
 
 use clap::ValueEnum;
-use coordproto::terminal;
 use jiff::Timestamp;
+use nodeproto::terminal;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -77,7 +77,7 @@ pub(crate) async fn closed() {
 /// Prints one line for people to standard error. A line end in it is escaped.
 macro_rules! tell {
     ($($message:tt)*) => {
-        $crate::cli::output::tell_lines(&coordproto::terminal::line(&format!($($message)*)))
+        $crate::cli::output::tell_lines(&nodeproto::terminal::line(&format!($($message)*)))
     };
 }
 pub(crate) use tell;

@@ -1,16 +1,17 @@
 //! `crewlet recover`: prepares the last member of a lost cluster, so that its next start fills a new one.
 //!
-//! Uses [`engine::broker::Survivor`]. Tests: `engine/node/tests/node/unattended/recovery.rs`.
+//! Uses [`crewlet_cluster::broker::Survivor`]. Tests: `engine/node/tests/node/unattended/recovery.rs`.
 
 use std::path::PathBuf;
 
-use engine::broker::{BrokerError, Survivor};
+use crewlet_cluster::backup::cold;
+use crewlet_cluster::broker::{NodeBrokerError, Survivor};
+use engine::broker::BrokerError;
 use engine::env::Env;
 
 use super::client::{CommandResult, usage};
 use super::exit::Exit;
 use super::output::{self, cell, or_dash, tell, time};
-use crate::cluster::backup::cold;
 use crate::config::{self, Broker};
 use crate::run::grow::EXPORT_DIRECTORY;
 
@@ -68,7 +69,12 @@ pub(crate) async fn run(Args { file }: Args) -> CommandResult<Exit> {
     Ok(Exit::Done)
 }
 
-fn failed(error: BrokerError) -> Exit {
+fn failed(error: impl Into<NodeBrokerError>) -> Exit {
+    let error = error.into();
     tell!("crewlet: {error}");
-    if matches!(error, BrokerError::Settings(_) | BrokerError::InUse { .. }) { Exit::Refused } else { Exit::Failed }
+    if matches!(error, NodeBrokerError::Server(BrokerError::Settings(_) | BrokerError::InUse { .. })) {
+        Exit::Refused
+    } else {
+        Exit::Failed
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/node/members.rs`.
 
-use coordproto::members::Retired;
+use nodeproto::members::Retired;
 use reqwest::Method;
 
 use super::client::{Client, CommandResult, Connection, Request, segment};

@@ -7,10 +7,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::builder::PossibleValuesParser;
-use coordproto::node_file::ROLES;
+use crewlet_cluster::broker::NodeBrokerError;
+use crewlet_state::observe::log;
 use engine::broker::BrokerError;
 use engine::env::Env;
 use engine::jetstream::ConnectError;
+use nodeproto::node_file::ROLES;
 use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
@@ -20,7 +22,6 @@ use super::{USAGE, start_log};
 use crate::config::{self, Api, JoinFlags, Reloads, Settings};
 use crate::control::document::{Format, Kind, TEXT_BYTES_MAX};
 use crate::control::{ActivateError, BootError, Control, Seed};
-use crate::observe::log;
 use crate::run::{self, DRAIN_MIN, RunError};
 
 const FAILED: u8 = 1;
@@ -193,7 +194,7 @@ pub(crate) async fn run(args: Args) -> ExitCode {
     // The sender lives as long as the node runs.
     let stopped = async { stopped.await.unwrap_or_default() };
     let env = Env::system();
-    crate::support::test_clock::follow(&env);
+    crewlet_state::support::test_clock::follow(&env);
     let mut running = Box::pin(run::run(env, settings, seed, started, stopped));
     let ended = tokio::select! {
         ended = &mut running => ended,
@@ -248,7 +249,7 @@ fn company_problems(error: &RunError, file: &Path, text: &[u8]) -> Option<String
 /// The exit code of a node that ended by itself.
 fn status(error: &RunError) -> u8 {
     match error {
-        RunError::Broker(BrokerError::Settings(_))
+        RunError::Broker(NodeBrokerError::Server(BrokerError::Settings(_)))
         | RunError::Coordination(engine::Error::BadArgument(_))
         | RunError::Control(
             BootError::File(_)
@@ -257,14 +258,16 @@ fn status(error: &RunError) -> u8 {
         RunError::Listen { .. }
         | RunError::IdInUse(_)
         | RunError::Watchdog(_)
-        | RunError::Local(_)
+        | RunError::Database(_)
         | RunError::Broker(
-            BrokerError::Binary(_)
-            | BrokerError::Growth { .. }
-            | BrokerError::InUse { .. }
-            | BrokerError::OlderServer { .. }
-            | BrokerError::OtherOwner { .. }
-            | BrokerError::Port { .. },
+            NodeBrokerError::Growth { .. }
+            | NodeBrokerError::OtherOwner { .. }
+            | NodeBrokerError::Server(
+                BrokerError::Binary(_)
+                | BrokerError::InUse { .. }
+                | BrokerError::OlderServer { .. }
+                | BrokerError::Port { .. },
+            ),
         ) => REFUSED,
         RunError::Away { .. } | RunError::Control(BootError::Away { .. }) => AWAY,
         RunError::Broker(_)

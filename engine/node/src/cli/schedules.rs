@@ -3,13 +3,13 @@
 //! Uses `client`. Tests: `engine/node/tests/node/together/roles.rs`.
 
 use clap::Subcommand;
+use crewlet_state::database::EventQuery;
+use nodeproto::api::seats::ScheduledRuns;
 
 use super::client::{Asks, Client, CommandResult};
 use super::exit::Exit;
 use super::output::{cell, print, table, time};
 use super::values::count;
-use crate::api::seats::ScheduledRuns;
-use crate::local::EventQuery;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use nodeproto::api::messages::{Dropped, Selection};
 use reqwest::Method;
 
 use super::client::{Client, CommandResult, Request, SeatArg};
 use super::exit::Exit;
 use super::output::{Answer, Output, print, tell};
-use crate::api::messages::{Dropped, Selection};
 
 /// The most ids of one further request. The longest ids then still fit its body.
 const IDS_MAX: usize = 2000;

@@ -2,11 +2,11 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/node/limits/dead_letters.rs`.
 
+use nodeproto::api::messages::DeadLetters;
 use serde_json::Value;
 
 use super::client::{Client, CommandResult};
 use super::output::{Answer, Output, print, table, tell, time};
-use crate::api::messages::DeadLetters;
 use crate::http::dead_letters::PAGE_MAX;
 
 #[derive(clap::Args)]

@@ -2,15 +2,15 @@
 //!
 //! Uses `client`. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
 
-use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::{Exchange, PastCall};
-use coordproto::record::outcome::CallResult;
+use nodeproto::api::seats::SeatLog;
+use nodeproto::record::conversation::ConversationKey;
+use nodeproto::record::history::{Exchange, PastCall};
+use nodeproto::record::outcome::CallResult;
 
 use super::client::{Client, CommandResult, SeatArg};
 use super::exit::Exit;
 use super::output::{Output, cell, or_dash, print_text, table, tell, time, with_times};
 use super::values::count;
-use crate::api::seats::SeatLog;
 
 /// How many characters of a waiting text the table shows.
 const TEXT_MAX: usize = 40;

@@ -2,6 +2,7 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/http/pauses.rs`.
 
+use nodeproto::api::seats::{Pause, Paused};
 use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use serde_json::json;
@@ -9,7 +10,6 @@ use serde_json::json;
 use super::client::{Client, CommandResult, Request, SeatArg};
 use super::exit::Exit;
 use super::output::{Output, print};
-use crate::api::seats::{Pause, Paused};
 
 #[derive(clap::Args)]
 pub(crate) struct PauseArgs {

@@ -4,7 +4,8 @@
 
 use clap::Subcommand;
 use coordproto::input;
-use coordproto::record::conversation::ConversationKey;
+use nodeproto::api::messages::{Accepted, Message};
+use nodeproto::record::conversation::ConversationKey;
 
 use super::answer::{self, WaitArgs};
 use super::client::{Asks, Client, CommandResult, Request, SeatArg, segment, usage};
@@ -14,7 +15,6 @@ use super::seat_drop::{self, DropArgs};
 use super::seat_letters::{self, LetterArgs};
 use super::seat_log::{self, LogArgs};
 use super::seat_pauses::{self, PauseArgs};
-use crate::api::messages::{Accepted, Message};
 use crate::control::document::TEXT_BYTES_MAX;
 
 #[derive(Subcommand)]

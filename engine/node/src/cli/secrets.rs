@@ -1,12 +1,14 @@
 //! `crewlet secrets`: sets, lists and deletes the fleet's secrets, and replaces the key that seals them.
 //!
-//! A value is never an argument, because every user of a machine can read those. Uses `client`, and [`crate::seal`] for a new
+//! A value is never an argument, because every user of a machine can read those. Uses `client`, and [`crewlet_state::seal`] for a new
 //! key. Tests: `engine/node/tests/http/secrets.rs`.
 
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use crewlet_state::applied::values::entered;
 use engine::input::{self, VALUE_BYTES_MAX};
+use nodeproto::api::secrets::{Forgotten, Rekeyed, Rows};
 use reqwest::Method;
 use secrecy::ExposeSecret;
 use serde_json::json;
@@ -15,9 +17,7 @@ use super::client::{Asks, Client, CommandResult, Request, segment, usage};
 use super::exit::Exit;
 use super::offline::Stopped;
 use super::output::{Output, cell, or_dash, print, table, tell, time};
-use crate::api::error::ApiError;
-use crate::api::secrets::{Forgotten, Rekeyed, Rows};
-use crate::runtime::values::entered;
+use crate::api_error::ApiError;
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
@@ -111,7 +111,7 @@ fn value(file: &Path, exact: bool) -> CommandResult<Vec<u8>> {
 }
 
 fn keygen(output: Output) -> CommandResult<Exit> {
-    let key = crate::seal::generate().map_err(|error| {
+    let key = crewlet_state::seal::generate().map_err(|error| {
         tell!("crewlet: {error}");
         Exit::Failed
     })?;

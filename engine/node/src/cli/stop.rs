@@ -2,12 +2,12 @@
 //!
 //! Uses `client`. Tests: `engine/node/tests/http/operate.rs`.
 
+use nodeproto::api::node::{MayStop, StopCheck};
 use reqwest::Method;
 
 use super::client::{Client, CommandResult, Connection, Request, segment};
 use super::exit::Exit;
 use super::output::{print, tell};
-use crate::api::node::{MayStop, StopCheck};
 
 #[derive(clap::Args)]
 pub(crate) struct CheckArgs {

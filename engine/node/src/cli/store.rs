@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use coordproto::input::bytes;
 use coordproto::slot::spoken;
+use nodeproto::api::store::{LedgerRetention, SetRetention, StoreSize};
 use reqwest::Method;
 
 use super::client::{Client, CommandResult, Connection, Request};
 use super::exit::Exit;
 use super::output::{or_dash, print, table};
 use super::values::whole_seconds;
-use crate::api::store::{LedgerRetention, SetRetention, StoreSize};
 
 #[derive(clap::Args)]
 pub(crate) struct Args {

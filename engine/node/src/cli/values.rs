@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use coordproto::input::{self, Invalid};
+use coordproto::input::{self, InvalidInput};
 
 use super::output::tell;
 
@@ -14,7 +14,7 @@ use super::output::tell;
 const BUCKET_MIB_MAX: u64 = 1 << 30;
 
 /// Reads a duration of zero or more. More than 100 years count as 100 years.
-pub(super) fn duration(text: &str) -> Result<Duration, Invalid> {
+pub(super) fn duration(text: &str) -> Result<Duration, InvalidInput> {
     input::capped_duration(text)
 }
 

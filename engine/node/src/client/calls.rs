@@ -1,17 +1,17 @@
 //! The routes as typed calls. `docs/reference/routes.md` describes each.
 
 use coordproto::record::charge::Spent;
+use nodeproto::api::budgets::{BudgetView, ChargeBudget};
+use nodeproto::api::config::Active;
+use nodeproto::api::fleet::FleetView;
+use nodeproto::api::messages::{Accepted, DeadLetters, Message, MessageState};
+use nodeproto::api::node::{Health, StopCheck};
+use nodeproto::api::seats::{SeatLog, SeatPlacement};
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{CallError, Client, RawReply, segment};
-use crate::api::budgets::{BudgetView, ChargeBudget};
-use crate::api::config::Active;
-use crate::api::fleet::FleetView;
-use crate::api::messages::{Accepted, DeadLetters, Message, MessageState};
-use crate::api::node::{Health, StopCheck};
-use crate::api::seats::{SeatLog, SeatPlacement};
 
 async fn call<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, CallError> {
     let reply = RawReply::to(request).await?;

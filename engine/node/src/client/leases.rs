@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use engine::env::{Env, Instant};
+use nodeproto::api::error::Undecided;
+use nodeproto::api::leases::{AcquireLease, HeldLease, LeaseRefusal, ReleasedLease};
 use reqwest::{Method, StatusCode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Client, RawReply, segment, why_unreachable};
-use crate::api::error::{ApiError, Undecided};
-use crate::api::leases::{AcquireLease, HeldLease, LeaseRefusal, ReleasedLease};
+use crate::api_error::ApiError;
 
 /// How long a node may take to answer, beside the request's wait.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(8);

@@ -1,6 +1,6 @@
 //! The client of a node's API, for the commands, the load generator and the tests. It prints nothing, and repeats no request.
 //!
-//! Uses [`crate::api`]. Tests: `engine/node/tests/http/cli.rs`.
+//! Uses [`nodeproto::api`]. Tests: `engine/node/tests/http/cli.rs`.
 
 mod calls;
 pub mod leases;

@@ -7,13 +7,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use coordproto::node_file;
+use crewlet_cluster::certificates::Files;
+use nodeproto::node_file;
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::data::read_or_generate;
 use super::{Api, Resolver, own_token_file};
-use crate::cluster::certificates::Files;
 use crate::http::auth::{Grant, Scope, Scopes, Tokens};
 use crate::http::tls::{BadPair, Certificate};
 

@@ -5,8 +5,9 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use coordproto::node_file;
-use engine::broker::{ClusterSettings, RouteTls, Secret};
+use crewlet_cluster::broker::{ClusterSettings, RouteTls};
+use engine::broker::Secret;
+use nodeproto::node_file;
 
 use super::Resolver;
 use super::network::{host_of, ip_of};

@@ -7,8 +7,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use coordproto::node_file::CoordinationKind;
 use engine::input;
+use nodeproto::node_file::CoordinationKind;
 
 use super::{Resolver, Variables, process_variable, variable};
 

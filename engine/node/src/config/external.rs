@@ -6,12 +6,12 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use coordproto::answer::BadArgument;
-use coordproto::company::Template;
-use coordproto::node_file::{NatsAuth, NatsTls, Stream, StreamKind};
+use crewlet_cluster::certificates::Files;
 use engine::broker::{Access, ClientCertificate, Secret, Tls};
+use nodeproto::company::Template;
+use nodeproto::node_file::{NatsAuth, NatsTls, Stream, StreamKind};
 
 use super::{Broker, Resolver};
-use crate::cluster::certificates::Files;
 
 impl Resolver<'_> {
     /// Refuses the keys of an external NATS beside another broker, where they would do nothing.

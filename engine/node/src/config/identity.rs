@@ -4,8 +4,8 @@
 
 use std::path::{Path, PathBuf};
 
-use coordproto::node_file::{self, NodeFile, StreamKind};
-use engine::broker::is_directory_of;
+use crewlet_cluster::broker::is_directory_of;
+use nodeproto::node_file::{self, NodeFile, StreamKind};
 
 use super::data::read_or_generate;
 use super::{Resolver, join, variable};

@@ -5,17 +5,17 @@
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-use coordproto::company::Template;
-use coordproto::node_file::{Clients, Cluster, Join, NodeFile};
-use coordproto::presence::transient_id;
+use coordproto::record::hints::transient_id;
+use crewlet_cluster::certificates::{CREDENTIALS_FILE, Files, read_credentials};
+use crewlet_cluster::custody;
 use engine::broker::{Access, JoinCredential};
 use engine::env::Env;
+use nodeproto::company::Template;
+use nodeproto::node_file::{Clients, Cluster, Join, NodeFile};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::{Broker, Resolver};
-use crate::cluster::certificates::{CREDENTIALS_FILE, Files, read_credentials};
-use crate::cluster::custody;
 
 /// The variable with the credential of a client node whose file has none.
 const CREDENTIAL: &str = "CREWLET_JOIN_CREDENTIAL";

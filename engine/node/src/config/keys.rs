@@ -1,14 +1,14 @@
 //! Reads what the node file says about keys, and the files that the node keeps for them.
 //!
-//! Uses [`crate::seal`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/sealed.rs`.
+//! Uses [`crewlet_state::seal`]. Tests: `engine/node/tests/node/node_file.rs`, `engine/node/tests/node/sealed.rs`.
 
 use std::path::Path;
 
-use coordproto::node_file;
+use crewlet_state::seal::source::{Shape, Source, join_key, wrapping_key};
+use crewlet_state::seal::{Key, Keyring};
+use nodeproto::node_file;
 
 use super::{Broker, Resolver};
-use crate::seal::source::{Shape, Source, join_key, wrapping_key};
-use crate::seal::{Key, Keyring};
 
 impl Resolver<'_> {
     /// The keys of a node with this broker and this database.

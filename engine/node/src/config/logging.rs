@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use coordproto::node_file::{self, NodeFile};
+use nodeproto::node_file::{self, NodeFile};
 use serde_json::Value;
 
 use super::{JoinFlags, Resolver, process_variable, read};

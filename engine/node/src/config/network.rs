@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use coordproto::node_file::NodeFile;
+use nodeproto::node_file::NodeFile;
 
 use super::{Broker, Resolver};
 

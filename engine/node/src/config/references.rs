@@ -2,9 +2,9 @@
 //!
 //! Uses [`engine::input`]. Tests: `engine/node/tests/node/saved.rs`.
 
-use coordproto::company::Template;
-use coordproto::node_file::Written;
 use engine::input;
+use nodeproto::company::Template;
+use nodeproto::node_file::Written;
 
 use super::{Resolver, variable};
 

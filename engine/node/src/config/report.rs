@@ -6,8 +6,8 @@
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use coordproto::company::Problem;
-use coordproto::node_file::NodeFile;
+use nodeproto::company::Problem;
+use nodeproto::node_file::NodeFile;
 use serde_json::{Map, Value};
 
 use super::{Broker, Resolver, Settings, process_variable};

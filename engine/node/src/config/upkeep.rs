@@ -1,18 +1,18 @@
 //! What a node keeps up while it runs: its certificates, its scheduled backups, and what a reload leaves alone.
 //!
-//! Uses [`crate::cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
+//! Uses [`crewlet_cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordproto::node_file::Backup;
+use crewlet_cluster::certificates::Files;
 use engine::env::Env;
+use nodeproto::node_file::Backup;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::network::host_of;
 use super::{Broker, Resolver};
-use crate::cluster::certificates::Files;
 use crate::duties::backups::Schedule;
 
 impl Resolver<'_> {

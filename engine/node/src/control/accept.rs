@@ -1,14 +1,14 @@
 //! Decides whether a new company document is accepted: its rules, and its size as a revision.
 //!
 //! `plan`, `apply` and `check` all ask here, so they cannot disagree. The answer depends on the document alone: not on the
-//! summary, and not on the node's keys. Uses [`coordproto::company`] and [`crate::seal`]. Tests: in this file.
+//! summary, and not on the node's keys. Uses [`nodeproto::company`] and [`crewlet_state::seal`]. Tests: in this file.
 
-use coordproto::company::Company;
+use crewlet_state::seal::Keyring;
+use nodeproto::company::Company;
 use serde_json::Value;
 
 use super::activate::ActivateError;
 use super::document::{Content, TEXT_BYTES_MAX};
-use crate::seal::Keyring;
 
 /// The largest document after compression, in bytes. A record holds it with the longest summary, an envelope and a copy's line.
 /// It is above the 1,043,456 bytes of the largest stored revision of format 2, so that one can be applied again.
@@ -44,15 +44,15 @@ pub(crate) fn check_size(document: &Value) -> Result<(), ActivateError> {
 
 #[cfg(test)]
 mod tests {
-    use coordproto::record::config::Origin;
-    use coordproto::record::kept::{EarlierActivation, KeptRecord};
+    use coordproto::record::config::RevisionOrigin;
+    use crewlet_state::seal::Key;
     use engine::env::Env;
     use engine::store::VALUE_BYTES_MAX;
+    use nodeproto::record::kept::{EarlierActivation, KeptRecord};
     use serde_json::json;
 
     use super::*;
     use crate::control::activate::seal_document;
-    use crate::seal::Key;
 
     /// Random letters, of which four compress to a little over three bytes.
     fn noise(env: &Env, letters: usize) -> String {
@@ -80,7 +80,8 @@ mod tests {
         let summary: String = (0..1_000).filter_map(|_| char::from_u32(0x80 + (env.random() % 0x780) as u32)).collect();
         let body = seal_document(&Keyring::new(&[key], None).unwrap(), &Content::new(&summary, &largest)).unwrap();
         let (author, now) = ("a".repeat(1_024), env.wall());
-        let origin = Origin { author, author_kind: "operator".into(), source: "import".into(), created_at: now };
+        let origin =
+            RevisionOrigin { author, author_kind: "operator".into(), source: "import".into(), created_at: now };
         let was = EarlierActivation { revision: "r".repeat(20), epoch: u64::MAX, activated_at: now, origin };
         assert!(KeptRecord { was, body }.encode().len() <= VALUE_BYTES_MAX, "the copy for an undo fits");
     }

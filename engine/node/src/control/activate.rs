@@ -12,21 +12,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Error, Unknown};
-use coordproto::company::{self, Company, Problems};
-use coordproto::record::change::Kind;
-use coordproto::record::config::Proposal;
-use coordproto::record::kept::{EarlierActivation, Keep, KeptRecord, Trial, TrialRecord};
-use engine::slots::config::{Activation, Payload, Target};
+use coordproto::record::config::ActivationProposal;
+use crewlet_state::database::{Active, DatabaseError, Revision};
+use crewlet_state::seal::{Keyring, SealError};
+use engine::slots::config::{ActivationAnswer, ActiveRevision, RevisionBody};
+use nodeproto::api::config::NOTHING_TO_CONFIRM;
+use nodeproto::company::{self, Company, Problems};
+use nodeproto::record::change::Kind;
+use nodeproto::record::kept::{EarlierActivation, Keep, KeptRecord, Trial, TrialRecord};
 use serde_json::{Value, json};
 
 use super::accept::accept;
 use super::document::{Content, TEXT_BYTES_MAX, TextError};
 use super::reconcile::ACTIVATED;
 use super::{Control, SharedControl, fetch};
-use crate::api::config::NOTHING_TO_CONFIRM;
-use crate::local::{Active, LocalError, Revision};
-use crate::plane::on;
-use crate::seal::{Keyring, SealError};
 
 /// Who writes a revision. The kind is stated, because a token can have any name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,7 +68,7 @@ pub enum Expect {
 
 impl Expect {
     /// Refuses a pointer that does not meet the condition.
-    pub(super) fn check(&self, current: Option<&Target>) -> Result<(), ActivateError> {
+    pub(super) fn check(&self, current: Option<&ActiveRevision>) -> Result<(), ActivateError> {
         match (self, current) {
             (Expect::Revision(expected), Some(current)) if *expected != current.revision => {
                 Err(ActivateError::Advanced { current: current.revision.clone() })
@@ -179,7 +178,7 @@ pub enum ActivateError {
     Unknown(#[from] Unknown),
     /// The node's own database failed. Nothing was activated.
     #[error(transparent)]
-    Local(#[from] LocalError),
+    Database(#[from] DatabaseError),
     /// This node cannot seal or open the document.
     #[error(transparent)]
     Seal(#[from] SealError),
@@ -251,8 +250,8 @@ pub(super) struct ActiveBody {
 
 impl SharedControl {
     /// Reads the fleet's pointer. `None` before the first activation.
-    pub(super) async fn read_pointer(&self) -> Result<Option<Target>, Unknown> {
-        let target = on!(&self.deps.plane, store => store.config().target().await)?;
+    pub(super) async fn read_pointer(&self) -> Result<Option<ActiveRevision>, Unknown> {
+        let target = self.deps.fleet_store.config().target().await?;
         self.note_pointer(target.as_ref());
         Ok(target)
     }
@@ -327,10 +326,10 @@ impl SharedControl {
                 }
                 warnings.push(format!("`crewlet config undo` will not know revision {}: {error}", current.revision));
             }
-            let proposal = Proposal {
+            let proposal = ActivationProposal {
                 expect: current.as_ref().map(|current| current.revision.clone()),
                 expect_absent: current.is_none(),
-                ..Proposal::new(&*id, fetch::origin(&revision))
+                ..ActivationProposal::new(&*id, fetch::origin(&revision))
             };
             let published = self
                 .move_and_announce(&proposal, revision.body.clone(), env.wall(), &content.summary, &change.author.name)
@@ -347,7 +346,7 @@ impl SharedControl {
 
     /// Whether the active revision has this content.
     /// An unreadable one counts as different, so that a new one replaces it.
-    async fn has_content(&self, current: &Target, content: &Content) -> bool {
+    async fn has_content(&self, current: &ActiveRevision, content: &Content) -> bool {
         let Ok(ActiveBody { content: Ok(active), .. }) = self.open_active(current).await else { return false };
         active.text == content.text
     }
@@ -355,14 +354,15 @@ impl SharedControl {
     /// Activates a revision whose body exists already, if it is still the current one.
     pub(super) async fn activate_again(
         &self,
-        current: &Target,
+        current: &ActiveRevision,
         warnings: Vec<String>,
         author: &Author,
     ) -> Result<Activated, ActivateError> {
         let ActiveBody { body, content } = self.open_active(current).await?;
         let summary = content.map(|content| content.summary).unwrap_or_default();
         let expect = Some(current.revision.clone());
-        let proposal = Proposal { expect, ..Proposal::new(&*current.revision, current.origin.clone()) };
+        let proposal =
+            ActivationProposal { expect, ..ActivationProposal::new(&*current.revision, current.origin.clone()) };
         let activated = self.move_and_announce(&proposal, body, self.deps.env.wall(), &summary, &author.name).await?;
         Ok(Activated { warnings, ..activated })
     }
@@ -370,7 +370,7 @@ impl SharedControl {
     /// Moves the pointer, and then tells the fleet. `by` is the operator or node that asked for it.
     pub(super) async fn move_and_announce(
         &self,
-        proposal: &Proposal,
+        proposal: &ActivationProposal,
         body: Bytes,
         at: jiff::Timestamp,
         summary: &str,
@@ -383,15 +383,15 @@ impl SharedControl {
     /// The compare-and-set that makes a revision active, and gives it its epoch.
     pub(super) async fn move_pointer(
         &self,
-        proposal: &Proposal,
+        proposal: &ActivationProposal,
         body: Bytes,
         at: jiff::Timestamp,
         by: &str,
-    ) -> Result<Target, ActivateError> {
-        let activation = on!(&self.deps.plane, store => Box::pin(store.config().activate(proposal, body, at)).await)?;
+    ) -> Result<ActiveRevision, ActivateError> {
+        let activation = Box::pin(self.deps.fleet_store.config().activate(proposal, body, at)).await?;
         let target = match activation {
-            Activation::Activated(target) => target,
-            Activation::Conflict(current) => {
+            ActivationAnswer::Activated(target) => target,
+            ActivationAnswer::Conflict(current) => {
                 self.note_pointer(Some(&current));
                 let current = current.revision;
                 let stored = proposal.revision.clone();
@@ -399,15 +399,15 @@ impl SharedControl {
             }
         };
         self.note_pointer(Some(&target));
-        let Target { revision, epoch, .. } = &target;
+        let ActiveRevision { revision, epoch, .. } = &target;
         tracing::info!(revision, epoch, by, author = proposal.origin.author, "config_activated");
         self.changes.note(Kind::ConfigActivated, [&**revision], format!("epoch {epoch}, by {by}"));
         Ok(target)
     }
 
     /// Marks the active revision as this node's own, wakes the other nodes, and deletes what earlier revisions left.
-    pub(super) async fn announce(&self, target: Target, summary: &str) -> Activated {
-        let Target { revision, epoch, activated_at, .. } = target;
+    pub(super) async fn announce(&self, target: ActiveRevision, summary: &str) -> Activated {
+        let ActiveRevision { revision, epoch, activated_at, .. } = target;
         let own = Active { revision: revision.clone(), activated_at, epoch: Some(epoch) };
         // If this write fails, the reconciler repeats it after the apply.
         if let Err(error) = self.deps.local.set_active(&own).await {
@@ -416,22 +416,22 @@ impl SharedControl {
         self.poll_now.notify_one();
         let nudge = json!({"revision": revision, "summary": summary}).to_string();
         // If this message is lost, the other nodes find the activation at their next poll.
-        if let Err(unknown) = self.deps.plane.broadcast().send(ACTIVATED, nudge.into()).await {
+        if let Err(unknown) = self.deps.fleet_store.broadcast().send(ACTIVATED, nudge.into()).await {
             tracing::warn!(%unknown, "config_nudge_not_sent");
         }
-        if let Err(error) = on!(&self.deps.plane, store => store.config().drop_copies(&revision, epoch).await) {
+        if let Err(error) = self.deps.fleet_store.revisions().drop_copies(&revision, epoch).await {
             tracing::debug!(%error, "config_copies_left_behind");
         }
         Activated { revision, epoch, warnings: Vec::new() }
     }
 
     /// The company of the active revision.
-    pub(super) async fn open_company(&self, current: &Target) -> Result<Company, ActivateError> {
+    pub(super) async fn open_company(&self, current: &ActiveRevision) -> Result<Company, ActivateError> {
         Ok(Company::adopt(&self.open_active(current).await?.content?.document()?)?)
     }
 
     /// Reads the active revision from this node's history, or else from the store.
-    pub(super) async fn open_active(&self, current: &Target) -> Result<ActiveBody, ActivateError> {
+    pub(super) async fn open_active(&self, current: &ActiveRevision) -> Result<ActiveBody, ActivateError> {
         match self.deps.local.revision(&current.revision).await {
             Ok(Some(own)) => {
                 if let Ok(content) = Content::open(&self.deps.keyring, &own.body) {
@@ -441,12 +441,12 @@ impl SharedControl {
             Ok(None) => {}
             Err(error) => tracing::warn!(%error, revision = current.revision, "local_revision_unreadable"),
         }
-        match on!(&self.deps.plane, store => store.config().payload(&current.revision).await)? {
-            Payload::Body(body) => {
+        match self.deps.fleet_store.config().payload(&current.revision).await? {
+            RevisionBody::Body(body) => {
                 let content = Content::open(&self.deps.keyring, &body);
                 Ok(ActiveBody { body, content })
             }
-            Payload::NotCurrent(other) => {
+            RevisionBody::NotCurrent(other) => {
                 let current = other.map(|other| other.revision).unwrap_or_default();
                 Err(ActivateError::Advanced { current })
             }
@@ -458,16 +458,16 @@ impl SharedControl {
         if version <= 1 {
             return Ok(());
         }
-        let older = self.deps.plane.nodes_before(version).await.map_err(ActivateError::of_listing)?;
+        let older = self.deps.fleet_store.nodes_before(version).await.map_err(ActivateError::of_listing)?;
         if older.is_empty() { Ok(()) } else { Err(ActivateError::OlderNodes(older)) }
     }
 
     /// Keeps the current revision where an undo of `next` finds it.
-    pub(super) async fn keep_for_undo(&self, current: &Target, next: &str) -> Result<(), ActivateError> {
+    pub(super) async fn keep_for_undo(&self, current: &ActiveRevision, next: &str) -> Result<(), ActivateError> {
         let body = self.open_active(current).await?.body;
-        let Target { revision, epoch, origin, activated_at } = current.clone();
+        let ActiveRevision { revision, epoch, origin, activated_at } = current.clone();
         let copy = KeptRecord { was: EarlierActivation { revision, epoch, activated_at, origin }, body };
-        Ok(on!(&self.deps.plane, store => store.config().keep(Keep::Before(next), &copy).await)?)
+        Ok(self.deps.fleet_store.revisions().keep(Keep::Before(next), &copy).await?)
     }
 
     /// Records that a revision is on trial, or that it was undone.
@@ -478,6 +478,6 @@ impl SharedControl {
         state: Trial,
     ) -> Result<(), ActivateError> {
         let record = TrialRecord { revision: revision.to_owned(), state, content: self.sealed_digest(content)? };
-        Ok(on!(&self.deps.plane, store => store.config().set_trial(&record).await)?)
+        Ok(self.deps.fleet_store.revisions().set_trial(&record).await?)
     }
 }

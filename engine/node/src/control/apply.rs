@@ -12,25 +12,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use coordproto::company::Company;
-use coordproto::posture::ATTEMPTS_MAX;
-use coordproto::posture::track::Event;
-use coordproto::record::config::schedules::ScheduleStarts;
-use coordproto::record::kept::{EarlierActivation, Keep, KeptRecord};
 use coordproto::record::status::{ApplyStatus, StatusRecord};
-use engine::slots::config::Target;
+use crewlet_state::applied::Applied;
+use crewlet_state::applied::values::Values;
+use crewlet_state::database::{Active, DatabaseError};
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::observe::metrics::node::{APPLIES, CONVERGE_SECONDS};
+use crewlet_state::stage::Stage;
+use crewlet_state::support::race::unless;
+use engine::slots::config::ActiveRevision;
 use jiff::Timestamp;
+use nodeproto::company::Company;
+use nodeproto::posture::ATTEMPTS_MAX;
+use nodeproto::posture::track::Event;
+use nodeproto::record::kept::{EarlierActivation, Keep, KeptRecord};
+use nodeproto::record::schedules::ScheduleStarts;
 use zeroize::Zeroizing;
 
 use super::SharedControl;
 use super::document::Content;
-use super::stage::Stage;
-use crate::local::{Active, LocalError};
-use crate::observe::metrics::node::{APPLIES, CONVERGE_SECONDS};
-use crate::plane::{Plane, on};
-use crate::runtime::Applied;
-use crate::runtime::values::Values;
-use crate::support::race::unless;
 
 /// The error of an attempt that an earlier process began and never ended.
 const CRASHED: &str = "the process ended during the apply";
@@ -84,7 +84,7 @@ impl SharedControl {
     ///
     /// The database records the attempt's beginning and end,
     /// so that the next process can count an apply that killed this one.
-    pub(super) async fn attempt_apply(&self, target: &Target) {
+    pub(super) async fn attempt_apply(&self, target: &ActiveRevision) {
         let epoch = target.epoch;
         let local = &self.deps.local;
         // If the database fails, the node applies the revision anyway. It then cannot count a crash during this attempt.
@@ -122,7 +122,7 @@ impl SharedControl {
         }
     }
 
-    async fn after_success(&self, target: &Target, AppliedRevision { mut stages, copy }: AppliedRevision) {
+    async fn after_success(&self, target: &ActiveRevision, AppliedRevision { mut stages, copy }: AppliedRevision) {
         let epoch = target.epoch;
         self.state.lock().faults.clear();
         // For the activation that a node finds at its start,
@@ -141,18 +141,18 @@ impl SharedControl {
 
         self.align_local_revision(target).await;
         // A node that joins while the pointer names a bad revision serves this copy.
-        if let Err(error) = on!(&self.deps.plane, store => store.config().keep(Keep::Proven, &copy).await) {
+        if let Err(error) = self.deps.fleet_store.revisions().keep(Keep::Proven, &copy).await {
             tracing::warn!(%error, "proven_revision_not_kept");
         }
         // Every node records the schedules, because the node that sends their messages may never apply this revision.
         if let Some(applied) = self.deps.runtime.current()
-            && let Err(error) = start_schedules(&self.deps.plane, &applied).await
+            && let Err(error) = start_schedules(&self.deps.fleet_store, &applied).await
         {
             tracing::warn!(%error, "schedule_starts_unknown");
         }
     }
 
-    async fn after_refusal(&self, target: &Target, Refusal { error, faults, stages }: Refusal) {
+    async fn after_refusal(&self, target: &ActiveRevision, Refusal { error, faults, stages }: Refusal) {
         let epoch = target.epoch;
         self.state.lock().faults = faults;
         self.check_references.notify_one();
@@ -169,7 +169,7 @@ impl SharedControl {
     }
 
     /// Sets what this node reports to its peers from now on.
-    fn set_report(&self, target: &Target, status: ApplyStatus, error: String) -> StatusRecord {
+    fn set_report(&self, target: &ActiveRevision, status: ApplyStatus, error: String) -> StatusRecord {
         let report = StatusRecord { epoch: target.epoch, revision: target.revision.clone(), status, error };
         self.state.lock().report = Some(report.clone());
         report
@@ -201,7 +201,7 @@ impl SharedControl {
     }
 
     /// Fetches the revision, builds its company, and switches to it.
-    async fn apply(&self, target: &Target) -> Result<AppliedRevision, ApplyError> {
+    async fn apply(&self, target: &ActiveRevision) -> Result<AppliedRevision, ApplyError> {
         let was = EarlierActivation {
             revision: target.revision.clone(),
             epoch: target.epoch,
@@ -306,7 +306,7 @@ impl SharedControl {
     /// A restored store repeats epochs.
     /// An epoch from before the restore would otherwise look newer than the current one.
     fn epoch_since_restore(&self, epoch: u64, activated_at: Timestamp) -> u64 {
-        let restored = |newest: &Target| newest.epoch <= epoch && newest.activated_at > activated_at;
+        let restored = |newest: &ActiveRevision| newest.epoch <= epoch && newest.activated_at > activated_at;
         if self.target.borrow().as_ref().is_some_and(restored) { 0 } else { epoch }
     }
 
@@ -376,7 +376,7 @@ impl SharedControl {
     /// It lists by a quorum. A stale listing could lack a secret,
     /// which would fail the apply or let a variable replace it.
     pub(super) async fn read_values(&self) -> Result<Values, Unknown> {
-        let secrets = on!(&self.deps.plane, store => store.secrets().list_by_quorum().await)?;
+        let secrets = self.deps.fleet_store.secrets().list_by_quorum().await?;
         let opened = secrets.into_iter().map(|row| {
             let secret = row.record;
             let opened = self.deps.keyring.open(&super::secrets::purpose(&secret.name), secret.sealed.bytes());
@@ -393,14 +393,14 @@ impl SharedControl {
     ///
     /// It takes the first that builds: this node's last one, the last one that any node applied,
     /// or the one before `target`.
-    pub(super) async fn serve_last_good(&self, target: &Target) {
+    pub(super) async fn serve_last_good(&self, target: &ActiveRevision) {
         let mut candidates = Vec::new();
         match self.last_applied().await {
             Ok(candidate) => candidates.extend(candidate),
             Err(error) => tracing::warn!(%error, "local_revision_unreadable"),
         }
         for keep in [Keep::Proven, Keep::Before(&target.revision)] {
-            match on!(&self.deps.plane, store => store.config().kept(keep).await) {
+            match self.deps.fleet_store.revisions().kept(keep).await {
                 Ok(Some(KeptRecord { was, body })) => match Content::open(&self.deps.keyring, &body) {
                     Ok(content) => candidates.push(Candidate { was, content }),
                     Err(error) => tracing::warn!(%error, ?keep, "kept_revision_unreadable"),
@@ -430,7 +430,7 @@ impl SharedControl {
     }
 
     /// The revision that this node applied last.
-    async fn last_applied(&self) -> Result<Option<Candidate>, LocalError> {
+    async fn last_applied(&self) -> Result<Option<Candidate>, DatabaseError> {
         let Some(Active { revision, activated_at, epoch }) = self.deps.local.applied().await? else { return Ok(None) };
         let Some(stored) = self.deps.local.revision(&revision).await? else { return Ok(None) };
         let Ok(content) = Content::open(&self.deps.keyring, &stored.body) else { return Ok(None) };
@@ -445,9 +445,9 @@ impl SharedControl {
 }
 
 /// Tells the fleet which schedules a company has. Returns since when each is unchanged.
-pub(crate) async fn start_schedules(plane: &Plane, applied: &Applied) -> Result<ScheduleStarts, Error> {
+pub(crate) async fn start_schedules(fleet_store: &FleetStore, applied: &Applied) -> Result<ScheduleStarts, Error> {
     let digests: Vec<String> = applied.schedules().map(|(.., digest)| digest).collect();
-    on!(plane, store => store.config().start_schedules(applied.activated_at, &digests).await)
+    fleet_store.revisions().start_schedules(applied.activated_at, &digests).await
 }
 
 fn refused(stage: Stage, faults: Vec<String>, done: &[Stage]) -> ApplyError {

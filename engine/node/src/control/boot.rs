@@ -9,12 +9,13 @@
 use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::company::{Company, plan};
-use coordproto::record::config::Proposal;
-use coordproto::record::secret::{Sealed, Secret};
+use coordproto::record::config::ActivationProposal;
+use coordproto::record::secret::{SealedValue, SecretRecord};
+use crewlet_state::database::{Active, BootstrapSecret, Revision};
 use engine::backoff::Backoff;
-use engine::slots::config::Target;
-use engine::store::outcome::Change as Stored;
+use engine::slots::config::ActiveRevision;
+use engine::store::outcome::ChangeAnswer;
+use nodeproto::company::{Company, plan};
 use serde_json::Value;
 
 use super::activate::{ActivateError, Author, AuthorKind, Change, Expect};
@@ -22,8 +23,6 @@ use super::apply::is_about_the_record;
 use super::document::{self, Content, Format, TextError};
 use super::secrets::purpose;
 use super::{SecretError, SharedControl, fetch};
-use crate::local::{Active, BootstrapSecret, Revision};
-use crate::plane::on;
 
 /// The longest wait between two reads of a store that does not answer.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
@@ -107,7 +106,10 @@ impl SharedControl {
 
     /// Gives the fleet what changed while this node was stopped.
     /// The secrets come first, because the revision may use them.
-    async fn publish_offline_changes(&self, seed: Option<&ParsedSeed>) -> Result<Option<Target>, ActivateError> {
+    async fn publish_offline_changes(
+        &self,
+        seed: Option<&ParsedSeed>,
+    ) -> Result<Option<ActiveRevision>, ActivateError> {
         self.move_secrets().await?;
         let target = self.offer_own_revision().await?;
         if let Some(ParsedSeed { document: Ok(document), import }) = seed {
@@ -117,7 +119,7 @@ impl SharedControl {
     }
 
     /// The pointer, after this node has offered its own revision if that is newer.
-    async fn offer_own_revision(&self) -> Result<Option<Target>, Unknown> {
+    async fn offer_own_revision(&self) -> Result<Option<ActiveRevision>, Unknown> {
         let target = self.read_pointer().await?;
         let own = match self.deps.local.active().await {
             Ok(own) => own,
@@ -141,10 +143,10 @@ impl SharedControl {
             tracing::error!(own = own.revision, fleet = fleet.revision, why, "local_revision_refused");
             return self.read_pointer().await;
         }
-        let proposal = Proposal {
+        let proposal = ActivationProposal {
             expect: target.as_ref().map(|target| target.revision.clone()),
             expect_absent: target.is_none(),
-            ..Proposal::new(&*own.revision, fetch::origin(&stored))
+            ..ActivationProposal::new(&*own.revision, fetch::origin(&stored))
         };
         // An offline command may have sealed the body with a key that other nodes lack, so it is sealed again. A body
         // that this node cannot open is published unchanged, because other nodes may have its key.
@@ -163,7 +165,7 @@ impl SharedControl {
     }
 
     /// Whether this is an offline import without consent, which no command has compared with the fleet's revision.
-    async fn is_unchecked_import(&self, own: &Active, stored: &Revision, fleet: &Target) -> bool {
+    async fn is_unchecked_import(&self, own: &Active, stored: &Revision, fleet: &ActiveRevision) -> bool {
         let local = &self.deps.local;
         let is_import = own.epoch.is_none() && stored.source == "import";
         if !is_import || local.removal_allowed().await.is_ok_and(|allowed| allowed.as_ref() == Some(own)) {
@@ -184,7 +186,7 @@ impl SharedControl {
     }
 
     /// Why a revision needs the operator's consent to replace the fleet's.
-    async fn refusal_of_removal(&self, stored: &Revision, fleet: &Target) -> Result<Option<String>, Unknown> {
+    async fn refusal_of_removal(&self, stored: &Revision, fleet: &ActiveRevision) -> Result<Option<String>, Unknown> {
         let before = match self.open_active(fleet).await {
             Ok(active) => active.content.ok(),
             Err(ActivateError::Unknown(unknown)) if !is_about_the_record(&unknown.cause) => return Err(unknown),
@@ -206,7 +208,7 @@ impl SharedControl {
         &self,
         document: &Value,
         import: bool,
-        target: Option<&Target>,
+        target: Option<&ActiveRevision>,
     ) -> Result<(), ActivateError> {
         if let Some(target) = target {
             match self.open_active(target).await.and_then(|active| Ok(active.content?.document()?)) {
@@ -250,7 +252,7 @@ impl SharedControl {
 
     /// Serves this node's last revision until it has applied the fleet's.
     /// If both are the same, the first poll applies it.
-    async fn serve_last_applied(&self, target: Option<&Target>) {
+    async fn serve_last_applied(&self, target: Option<&ActiveRevision>) {
         let applied = self.deps.local.applied().await.ok().flatten();
         if let (Some(applied), Some(target)) = (applied, target)
             && (applied.revision != target.revision || applied.activated_at != target.activated_at)
@@ -283,21 +285,21 @@ impl SharedControl {
 
     async fn move_secret(&self, secret: BootstrapSecret) -> Result<(), SecretError> {
         let BootstrapSecret { name, author, updated_at, sealed } = secret;
-        let plane = &self.deps.plane;
+        let fleet_store = &self.deps.fleet_store;
         let keyring = &self.deps.keyring;
         // The fleet may have another key by now. A value that does not open stays here, and the fleet keeps its own.
         let value = keyring.open(&purpose(&name), &sealed)?;
         keyring.active_id().ok_or(SecretError::NoKeyring)?;
-        let sealed = Sealed::new(keyring.seal(&purpose(&name), &value)?)?;
-        let secret = Secret { name, sealed, by: author, at: updated_at };
-        let mut fleet = on!(plane, store => store.secrets().get(&secret.name).await)?;
+        let sealed = SealedValue::new(keyring.seal(&purpose(&name), &value)?)?;
+        let secret = SecretRecord { name, sealed, by: author, at: updated_at };
+        let mut fleet = fleet_store.secrets().get(&secret.name).await?;
         while fleet.as_ref().is_none_or(|fleet| fleet.record.at < updated_at) {
             // An operator may set the secret at the same time.
             let revision = fleet.map_or(0, |fleet| fleet.revision);
-            match on!(plane, store => store.secrets().upsert(&secret, revision).await)? {
-                Stored::Applied(_) => break,
-                Stored::Conflict(newer) => fleet = Some(newer),
-                Stored::Absent => fleet = None,
+            match fleet_store.secrets().upsert(&secret, revision).await? {
+                ChangeAnswer::Applied(_) => break,
+                ChangeAnswer::Conflict(newer) => fleet = Some(newer),
+                ChangeAnswer::Absent => fleet = None,
             }
         }
         Ok(self.deps.local.delete_secret(&secret.name).await.map(drop)?)
@@ -312,6 +314,6 @@ fn parse_seed(seed: &Seed) -> Result<Value, TextError> {
 }
 
 /// Whether a node publishes its own revision: only without a pointer, or over a strictly older one.
-fn is_offered(own: &Active, target: Option<&Target>) -> bool {
+fn is_offered(own: &Active, target: Option<&ActiveRevision>) -> bool {
     target.is_none_or(|target| own.activated_at > target.activated_at)
 }

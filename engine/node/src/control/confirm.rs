@@ -4,13 +4,13 @@
 //! poll. Reading the pointer in each turn would cost a request. So turns wait for a poll only after a sign of lost
 //! messages. If the poll finds a revision that the node cannot apply, the wait ends too, and the posture decides.
 //!
-//! Uses [`crate::runtime`]. Tests: `control/tests/confirm.rs`.
+//! Uses [`crewlet_state::applied`]. Tests: `control/tests/confirm.rs`.
 
 use coordproto::answer::Unknown;
+use crewlet_state::applied::Signs;
 
 use super::SharedControl;
 use super::apply::is_about_the_record;
-use crate::runtime::Signs;
 
 impl SharedControl {
     /// Lets the waiting turns run, unless another poll could change the company.

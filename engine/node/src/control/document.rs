@@ -21,6 +21,7 @@ use std::fmt;
 
 use bytes::Bytes;
 use coordproto::record::status::cut;
+use crewlet_state::seal::{Keyring, SealError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use zeroize::Zeroizing;
@@ -28,7 +29,6 @@ use zeroize::Zeroizing;
 pub(crate) use self::parsed::{Kind, Parsed, parse};
 pub(crate) use self::places::Finding;
 pub(crate) use self::syntax::Syntax;
-use crate::seal::{Keyring, SealError};
 
 /// The largest text of a document, in bytes.
 pub const TEXT_BYTES_MAX: usize = 4 << 20;

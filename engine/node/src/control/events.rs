@@ -1,19 +1,19 @@
 //! The durable record of every apply, on every node that keeps data.
 //!
 //! The status rows forget a node within a minute. The event log is what a review reads, so each node's events are
-//! stored by its peers too. Uses [`crate::local`] and [`crate::cluster::custody`]. Tests: `control/tests`.
+//! stored by its peers too. Uses [`crewlet_state::database`] and [`crewlet_cluster::custody`]. Tests: `control/tests`.
 
 use std::time::Duration;
 
-use coordproto::events::Event as Wire;
 use coordproto::record::status::{ApplyStatus, StatusRecord, cut};
+use crewlet_cluster::custody::{CatchUp, EVENTS, Events};
+use crewlet_state::database::{OPERATOR_ACTION, REVISION_APPLIED, REVISION_UNDONE, TRIGGER_SKIPPED, TURN_ENDED};
+use crewlet_state::stage::Stage;
 use jiff::SignedDuration;
+use nodeproto::api::payload::{Payload, RevisionApplied};
+use nodeproto::events::Event as Wire;
 
-use super::stage::Stage;
 use super::{Dependencies, SharedControl, reload, secrets, trial};
-use crate::api::payload::{Payload, RevisionApplied};
-use crate::cluster::custody::{CatchUp, EVENTS, Events};
-use crate::local::{OPERATOR_ACTION, REVISION_APPLIED, REVISION_UNDONE, TRIGGER_SKIPPED, TURN_ENDED};
 
 /// The types of the events that this build records.
 pub(crate) const EVENT_TYPES: [&str; 9] = [
@@ -40,8 +40,8 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 impl Dependencies {
     /// What a node needs to read events, and to exchange them with its peers.
     pub(crate) fn events(&self, node: &str) -> Events {
-        let Dependencies { env, plane, local, keyring, .. } = self.clone();
-        Events { env, node: node.to_owned(), plane, local, keyring }
+        let Dependencies { env, fleet_store, local, keyring, .. } = self.clone();
+        Events { env, node: node.to_owned(), fleet_store, local, keyring }
     }
 }
 
@@ -93,9 +93,9 @@ impl SharedControl {
 
     /// Deletes what is older than [`KEPT_FOR`], at the start and then daily.
     pub(super) async fn sweep_events(&self) {
-        let Dependencies { env, local, plane, .. } = &self.deps;
+        let Dependencies { env, local, fleet_store, .. } = &self.deps;
         loop {
-            match local.sweep(plane.time(env) - KEPT_FOR).await {
+            match local.sweep(fleet_store.time(env) - KEPT_FOR).await {
                 Ok(deleted) => tracing::debug!(deleted, "events_swept"),
                 Err(error) => tracing::warn!(%error, "events_not_swept"),
             }

@@ -1,16 +1,15 @@
 //! Explains the posture of any node, for `crewlet explain`.
 //!
 //! It asks that node over the fleet's broadcast, and falls back to the node's last status record. Uses
-//! [`coordproto::posture`]. Tests: `control/tests`.
+//! [`nodeproto::posture`]. Tests: `control/tests`.
 
 use std::time::Duration;
 
 use coordproto::record::status::ApplyStatus;
+use crewlet_state::fleet_store::ask::json;
+use nodeproto::api::node::Explained;
 
 use super::{ActivateError, Control, SharedControl};
-use crate::api::node::Explained;
-use crate::plane::ask::json;
-use crate::plane::on;
 
 const EXPLAIN_SUBJECT: &str = "config.explain";
 
@@ -24,7 +23,7 @@ impl Control {
     /// Unknown, when the node does not answer and its report cannot be read.
     pub async fn explain(&self, node: &str) -> Result<Option<Explained>, ActivateError> {
         let shared = &self.0;
-        let decision = match shared.deps.plane.live_nodes().await {
+        let decision = match shared.deps.fleet_store.live_nodes().await {
             _ if node == shared.options.node => Some(shared.preview_posture()),
             Ok(live) if !live.iter().any(|live| live == node) => None,
             Ok(_) | Err(_) => shared.topic(EXPLAIN_SUBJECT).ask_one(node.to_owned().into(), EXPLAIN_TIMEOUT).await,
@@ -33,7 +32,7 @@ impl Control {
             let text = decision.explain(node);
             return Ok(Some(Explained { node: node.to_owned(), text, decision: Some(decision) }));
         }
-        let fleet = on!(&shared.deps.plane, store => store.status().fleet().await)?;
+        let fleet = shared.deps.fleet_store.status().fleet().await?;
         let Some(row) = fleet.nodes.into_iter().find(|row| row.node == node) else { return Ok(None) };
         let age = row.reported_at.duration_until(fleet.clock).as_secs().max(0);
         let epoch = row.report.epoch;

@@ -1,15 +1,15 @@
 //! The fate of revisions: on how many nodes each was applied or failed, and who undid it.
 //!
-//! The status records forget an apply within a minute, so this reads the event log. Uses [`crate::local`].
+//! The status records forget an apply within a minute, so this reads the event log. Uses [`crewlet_state::database`].
 //! Tests: `control/tests/fate.rs`.
 
 use std::collections::BTreeMap;
 
+use crewlet_state::database::{LoggedApply, LoggedUndo, RevisionRow};
 use jiff::SignedDuration;
+use nodeproto::api::config::{Fate, Row};
 
 use super::{ActivateError, Control};
-use crate::api::config::{Fate, Row};
-use crate::local::{LoggedApply, LoggedUndo, RevisionRow};
 
 /// How much earlier than a revision its events may be dated, by a node whose clock is behind.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_hours(1);

@@ -1,15 +1,15 @@
 //! The revisions that this node knows, as people read them: without credentials.
 //!
-//! Uses [`crate::local`]. Tests: `control/tests`.
+//! Uses [`crewlet_state::database`]. Tests: `control/tests`.
 
-use coordproto::company::{self, Preview, may_have_masks, redact, redact_both, restore};
+use crewlet_state::database::RevisionRow;
+use nodeproto::company::{self, Preview, may_have_masks, redact, redact_both, restore};
 use serde_json::Value;
 
 use super::accept::accept;
 use super::activate::{ActivateError, Activated, Author, Change, Expect};
 use super::document::Content;
 use super::{Control, SharedControl};
-use crate::local::RevisionRow;
 
 /// A revision without its credentials.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,7 +35,7 @@ impl Control {
     /// A page of this node's history, the newest first, and the number of all its revisions.
     ///
     /// # Errors
-    /// See [`LocalError`](crate::local::LocalError).
+    /// See [`DatabaseError`](crewlet_state::database::LocalError).
     pub(crate) async fn revisions(&self, limit: u32, offset: u32) -> Result<(Vec<RevisionRow>, u32), ActivateError> {
         Ok(self.0.deps.local.revision_page(limit, offset).await?)
     }
@@ -80,7 +80,7 @@ impl Control {
             }
         };
         let new = pretty(new);
-        Ok(crate::support::diff::unified(&old, &new))
+        Ok(crewlet_state::support::diff::unified(&old, &new))
     }
 
     /// Writes an earlier document as a new revision, and activates it.
@@ -166,7 +166,7 @@ impl SharedControl {
         }
     }
 
-    pub(super) async fn stored_revision(&self, id: &str) -> Result<crate::local::Revision, ActivateError> {
+    pub(super) async fn stored_revision(&self, id: &str) -> Result<crewlet_state::database::Revision, ActivateError> {
         let lacks = || format!("this node knows no revision {id}; it keeps only the newest ones");
         self.deps.local.revision(id).await?.ok_or_else(|| ActivateError::NotFound(lacks()))
     }
@@ -174,7 +174,8 @@ impl SharedControl {
     pub(super) async fn stored(&self, id: &str) -> Result<(RevisionRow, Value), ActivateError> {
         let stored = self.stored_revision(id).await?;
         let document = Content::open(&self.deps.keyring, &stored.body)?.document()?;
-        let crate::local::Revision { id, author, author_kind, source, summary, parent, created_at, .. } = stored;
+        let crewlet_state::database::Revision { id, author, author_kind, source, summary, parent, created_at, .. } =
+            stored;
         Ok((RevisionRow { id, author, author_kind, source, summary, parent, created_at }, document))
     }
 }

@@ -8,13 +8,12 @@
 //! | `rehearse` | every live node | builds the company, and drops it |
 //! | `activate` | the node that got the request | stores the revision, and moves the fleet's pointer |
 //! | `reconcile` | every node | polls the pointer, and finds the new epoch |
-//! | `fetch`, `apply`, [`stage`] | every node | builds the company, and switches to it |
+//! | `fetch`, `apply`, [`stage`](crewlet_state::stage) | every node | builds the company, and switches to it |
 //! | `observe` | every node | decides the node's posture, and reports the result of the apply |
 //! | `rollout` | the node that the operator asks | combines the reports into one verdict |
 //! | `trial` | every node | undoes the revision if it needs a confirmation, and gets none |
 //!
-//! Uses [`crate::plane`], [`crate::local`] and [`coordproto::posture`]. Tests: `control/tests`.
-//! `engine/node/tests/behaviours.md` lists every behaviour with its test.
+//! Uses [`crewlet_state::fleet_store`], [`crewlet_state::database`] and [`nodeproto::posture`]. Tests: `control/tests`.
 
 pub(crate) mod accept;
 mod activate;
@@ -37,7 +36,6 @@ mod rekey;
 mod reload;
 mod rollout;
 mod secrets;
-pub mod stage;
 mod status;
 mod stopping;
 #[cfg(test)]
@@ -49,12 +47,19 @@ pub(crate) mod verbs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::posture::track::{Event, Tracker};
-use coordproto::posture::{Decision, Pointer, Posture, Rule, Timing, decide};
-use coordproto::record::change::Kind;
 use coordproto::record::status::StatusRecord;
+use crewlet_state::applied::Runtime;
+use crewlet_state::applied::values::Environment;
+use crewlet_state::database::Database;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::observe::changes::Changes;
+use crewlet_state::seal::Keyring;
+use crewlet_state::stage::Part;
 use engine::env::{Env, Instant};
-use engine::slots::config::Target;
+use engine::slots::config::ActiveRevision;
+use nodeproto::posture::track::{Event, Tracker};
+use nodeproto::posture::{Decision, Pointer, Posture, Rule, Timing, decide};
+use nodeproto::record::change::Kind;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
@@ -71,13 +76,6 @@ pub use self::rehearse::{Outcome, Rehearsal};
 pub(crate) use self::rollout::active as active_rollout;
 pub(crate) use self::secrets::SECRETS_COUNT;
 pub use self::secrets::{SecretError, SecretRow};
-use self::stage::Part;
-use crate::local::Local;
-use crate::observe::changes::Changes;
-use crate::plane::Plane;
-use crate::runtime::Runtime;
-use crate::runtime::values::Environment;
-use crate::seal::Keyring;
 
 /// The settings of a node's control plane.
 pub struct Options {
@@ -110,7 +108,7 @@ impl Options {
             stage_within: Duration::from_secs(60),
             boot_within: Duration::from_secs(30 * 60),
             nudges: true,
-            environment: Arc::new(crate::runtime::values::of_process),
+            environment: Arc::new(crewlet_state::applied::values::of_process),
             seed: None,
             starts_servers: false,
             parts: Vec::new(),
@@ -124,9 +122,9 @@ pub struct Dependencies {
     /// The clock and the randomness.
     pub env: Env,
     /// The fleet's coordination store.
-    pub plane: Plane,
+    pub fleet_store: FleetStore,
     /// The node's own database.
-    pub local: Local,
+    pub local: Database,
     /// The node's keys.
     pub keyring: Keyring,
     /// Where the applied company is published.
@@ -149,7 +147,7 @@ struct SharedControl {
     state: Mutex<ApplyState>,
     decision: watch::Sender<Decision>,
     /// The newest pointer that this node has read.
-    target: watch::Sender<Option<Target>>,
+    target: watch::Sender<Option<ActiveRevision>>,
     /// Whether the first poll is over.
     polled: watch::Sender<bool>,
     /// Whether every part was asked to take over the current company.
@@ -190,7 +188,7 @@ pub fn new(deps: Dependencies, mut options: Options) -> (Reconciler, Control) {
     let decision = tracker.decide(Duration::ZERO);
     let state =
         ApplyState { tracker, epoch_at_start: None, report: None, faults: Vec::new(), pending_parts: Vec::new() };
-    let changes = Changes::new(deps.env.clone(), deps.plane.clone());
+    let changes = Changes::new(deps.env.clone(), deps.fleet_store.clone());
     let shared = Arc::new(SharedControl {
         deps,
         options,
@@ -228,7 +226,7 @@ impl Control {
     }
 
     /// The newest activation that this node knows.
-    pub fn target(&self) -> Option<Target> {
+    pub fn target(&self) -> Option<ActiveRevision> {
         self.0.target.borrow().clone()
     }
 
@@ -278,7 +276,7 @@ impl SharedControl {
     }
 
     /// Records the result of a read of the pointer. Returns whether it is newer than all earlier ones.
-    fn note_pointer(&self, target: Option<&Target>) -> bool {
+    fn note_pointer(&self, target: Option<&ActiveRevision>) -> bool {
         let Some(target) = target else {
             self.track(Event::Pointer(None));
             return false;

@@ -1,16 +1,15 @@
 //! Keeps the node's posture and its status record current.
 //!
 //! This loop is separate from the poll loop, because an apply runs inside a poll and can hang. The posture must change
-//! precisely then. Uses [`coordproto::posture`]. Tests: `control/tests/posture.rs`.
+//! precisely then. Uses [`nodeproto::posture`]. Tests: `control/tests/posture.rs`.
 
 use std::time::Duration;
 
-use coordproto::posture::track::Event;
-use coordproto::posture::{Report, Rule};
+use crewlet_state::support::race::unless;
+use nodeproto::posture::track::Event;
+use nodeproto::posture::{Report, Rule};
 
 use super::SharedControl;
-use crate::plane::on;
-use crate::support::race::unless;
 
 impl SharedControl {
     pub(super) async fn posture_loop(&self) {
@@ -38,14 +37,14 @@ impl SharedControl {
     /// Reads what the posture needs, within its share of the interval. A converged node probes the pointer only.
     pub(super) async fn read_posture_inputs(&self) {
         let env = &self.deps.env;
-        let plane = &self.deps.plane;
+        let fleet_store = &self.deps.fleet_store;
         let timing = self.options.timing;
         let by = env.now() + timing.read_within();
         let lag = self.preview_posture().evidence;
         // Read the reports first, so that the pointer is at least as new as they are.
         // The posture ignores a report about any other epoch than the pointer's.
         if self.is_behind() && (!lag.failures.is_empty() || lag.late >= timing.grace()) {
-            let fleet = env.within(by, async { on!(plane, store => store.status().fleet().await) }).await;
+            let fleet = env.within(by, async { fleet_store.status().fleet().await }).await;
             self.track(match fleet {
                 Ok(Ok(fleet)) => Event::Reports(
                     fleet
@@ -65,8 +64,8 @@ impl SharedControl {
         let known = self.target.borrow().clone().filter(|_| !self.is_behind());
         let target = async {
             match &known {
-                Some(known) => on!(plane, store => store.config().target_after(known).await),
-                None => on!(plane, store => store.config().target().await),
+                Some(known) => fleet_store.config().target_after(known).await,
+                None => fleet_store.config().target().await,
             }
         };
         match env.within(by, Box::pin(target)).await {
@@ -91,7 +90,7 @@ impl SharedControl {
         let _only_writer = self.status_write.lock().await;
         let Some(report) = self.state.lock().report.clone() else { return };
         let node = &self.options.node;
-        if let Err(error) = on!(&self.deps.plane, store => store.status().record_apply(node, &report).await) {
+        if let Err(error) = self.deps.fleet_store.status().record_apply(node, &report).await {
             tracing::warn!(%error, "status_not_written");
         }
     }

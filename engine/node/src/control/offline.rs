@@ -1,26 +1,26 @@
 //! Changes the database of a node that is stopped. The node gives the changes to the fleet at its next start.
 //!
-//! Uses [`crate::local`] and [`crate::seal`]. Tests: `control/tests/offline.rs`.
+//! Uses [`crewlet_state::database`] and [`crewlet_state::seal`]. Tests: `control/tests/offline.rs`.
 
 use coordproto::answer::Unknown;
-use coordproto::company::{Preview, restore};
 use coordproto::record::config::instant_after;
+use crewlet_state::database::{Active, BootstrapSecret, Database, DatabaseError, Revision};
+use crewlet_state::seal::Keyring;
 use engine::env::Env;
+use nodeproto::company::{Preview, restore};
 use serde_json::Value;
 
 use super::accept::accept;
 use super::activate::{ActivateError, Author, seal_document};
 use super::document::Content;
 use super::secrets::{SecretError, seal};
-use crate::local::{Active, BootstrapSecret, Local, LocalError, Revision};
-use crate::seal::Keyring;
 
 /// The data of a stopped node.
 pub struct Offline {
     /// The clock and the randomness.
     pub env: Env,
     /// The node's database.
-    pub local: Local,
+    pub local: Database,
     /// The node's keys.
     pub keyring: Keyring,
 }
@@ -108,8 +108,8 @@ impl Offline {
     }
 }
 
-impl From<LocalError> for SecretError {
-    fn from(error: LocalError) -> SecretError {
-        SecretError::Local(error)
+impl From<DatabaseError> for SecretError {
+    fn from(error: DatabaseError) -> SecretError {
+        SecretError::Database(error)
     }
 }

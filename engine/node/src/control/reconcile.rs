@@ -9,14 +9,13 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::posture::track::Event;
+use crewlet_state::database::{Active, DatabaseError};
+use crewlet_state::fleet_store::ask::{Topic, TopicEvent};
 use engine::env::Instant;
-use engine::slots::config::Target;
+use engine::slots::config::ActiveRevision;
+use nodeproto::posture::track::Event;
 
 use super::{BootError, Reconciler, SharedControl};
-use crate::local::{Active, LocalError};
-use crate::plane::ask::{Topic, TopicEvent};
-use crate::plane::on;
 
 /// The subject of the message after an activation.
 pub(crate) const ACTIVATED: &str = "config.activated";
@@ -33,7 +32,7 @@ impl Reconciler {
     pub async fn run(self) -> Result<(), BootError> {
         let shared = &*self.0;
         Box::pin(shared.boot()).await?;
-        let _answering = shared.deps.runtime.doubts().answer(shared.deps.plane.broadcast().clone());
+        let _answering = shared.deps.runtime.doubts().answer(shared.deps.fleet_store.broadcast().clone());
         let poll_loop = Box::pin(shared.poll_loop());
         let posture_loop = Box::pin(shared.posture_loop());
         let rehearsals = Box::pin(shared.answer_rehearsals());
@@ -82,7 +81,7 @@ impl SharedControl {
     pub(super) fn next_poll_interval(&self) -> Duration {
         let random = u32::try_from(self.deps.env.below(1 << 32)).expect("it is below 2^32");
         let timing = self.options.timing;
-        let bursts = self.deps.plane.bursts();
+        let bursts = self.deps.fleet_store.bursts();
         let aligned = bursts.align(timing.jittered(random));
         // Aligning can shorten the wait below the least that jitter allows.
         if aligned < timing.jittered(0) { bursts.align(timing.interval) } else { aligned }
@@ -100,7 +99,7 @@ impl SharedControl {
 
     /// Reads the pointer, and applies its epoch if an attempt is due.
     async fn poll_once(&self) -> Result<(), Unknown> {
-        let target = match on!(&self.deps.plane, store => store.config().target().await) {
+        let target = match self.deps.fleet_store.config().target().await {
             Ok(target) => target,
             Err(unknown) => {
                 self.track(Event::PointerUnknown);
@@ -113,7 +112,7 @@ impl SharedControl {
         // pointer, so only a node that has no company yet needs to check.
         if target.is_some()
             && self.deps.runtime.current().is_none()
-            && Box::pin(crate::cluster::backup::gate::unfinished(&self.deps.plane)).await?.is_some()
+            && Box::pin(crewlet_cluster::backup::gate::unfinished(&self.deps.fleet_store)).await?.is_some()
         {
             return Ok(());
         }
@@ -129,7 +128,7 @@ impl SharedControl {
     }
 
     /// Records the fleet's revision as the node's own, after this node has applied it.
-    pub(super) async fn align_local_revision(&self, target: &Target) {
+    pub(super) async fn align_local_revision(&self, target: &ActiveRevision) {
         let current = self.deps.runtime.current();
         let Some(current) = current.filter(|current| current.epoch == target.epoch) else { return };
         let revision = current.revision.clone();
@@ -140,7 +139,7 @@ impl SharedControl {
         }
     }
 
-    async fn store_as_applied(&self, target: &Target, own: &Active) -> Result<(), LocalError> {
+    async fn store_as_applied(&self, target: &ActiveRevision, own: &Active) -> Result<(), DatabaseError> {
         let local = &self.deps.local;
         let active = local.active().await?;
         let applied = local.applied().await?;
@@ -176,6 +175,6 @@ impl SharedControl {
     }
 
     pub(super) fn topic(&self, subject: &'static str) -> Topic<'_> {
-        Topic(&self.deps.env, self.deps.plane.broadcast(), subject)
+        Topic(&self.deps.env, self.deps.fleet_store.broadcast(), subject)
     }
 }

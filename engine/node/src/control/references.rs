@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::company::Company;
-use coordproto::fault::Kind;
+use crewlet_state::applied::values::{Unresolved, first_paths};
+use crewlet_state::fleet_store::ask::TopicEvent;
+use crewlet_state::observe::faults::Faults;
+use crewlet_state::support::race::unless;
+use nodeproto::company::Company;
+use nodeproto::fault::Kind;
 
 use super::{ActivateError, Control, SharedControl};
-use crate::observe::faults::Faults;
-use crate::plane::ask::TopicEvent;
-use crate::runtime::values::{Unresolved, first_paths};
-use crate::support::race::unless;
 
 /// The subject of the message with the name of a secret that has lost its value.
 const SECRET_REMOVED: &str = "secrets.removed";
@@ -88,7 +88,7 @@ impl SharedControl {
 
     /// Lets every node check its company. A node that misses the message finds the fault at its next apply.
     pub(super) async fn announce_removal(&self, name: &str) {
-        if let Err(error) = self.deps.plane.broadcast().send(SECRET_REMOVED, name.to_owned().into()).await {
+        if let Err(error) = self.deps.fleet_store.broadcast().send(SECRET_REMOVED, name.to_owned().into()).await {
             tracing::debug!(%error, "references_unknown");
         }
     }

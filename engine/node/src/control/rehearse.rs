@@ -10,9 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::presence::is_transient;
-use coordproto::record::config::Origin;
-use coordproto::record::kept::{EarlierActivation, KeptRecord};
+use coordproto::record::config::RevisionOrigin;
+use coordproto::record::hints::is_transient;
+use crewlet_state::applied::Applied;
+use crewlet_state::fleet_store::ask::json;
+use nodeproto::api::config::Verdict;
+use nodeproto::record::kept::{EarlierActivation, KeptRecord};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -21,9 +24,6 @@ use super::activate::{ActivateError, seal_document};
 use super::apply::{ApplyError, Candidate};
 use super::document::Content;
 use super::{Control, SharedControl, tools};
-use crate::api::config::Verdict;
-use crate::plane::ask::json;
-use crate::runtime::Applied;
 
 const REHEARSAL_SUBJECT: &str = "config.rehearse";
 
@@ -41,13 +41,6 @@ const ROUND_TRIPS: u32 = 6;
 
 /// How many faults an answer names. An answer above the broker's limit would be lost.
 const FAULTS_MAX: usize = 100;
-
-impl Verdict {
-    /// Whether the node found no new fault. A fault that it has already can still fail the apply.
-    pub fn builds(&self) -> bool {
-        *self == Verdict::Builds
-    }
-}
 
 /// The answers of a fleet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,7 +109,7 @@ impl Control {
         let shared = &self.0;
         let company = accept(document)?;
         // An older node would ignore a new field, and report what it then misses.
-        shared.check_builds(coordproto::company::version(document)).await?;
+        shared.check_builds(nodeproto::company::version(document)).await?;
         let content = Content::new("", document);
         let body = seal_document(&shared.deps.keyring, &content)?;
         let within = reply_timeout(&content);
@@ -124,12 +117,13 @@ impl Control {
 
         let env = &shared.deps.env;
         let node = shared.options.node.clone();
-        let live = shared.deps.plane.live_nodes().await.map_err(ActivateError::of_listing)?;
+        let live = shared.deps.fleet_store.live_nodes().await.map_err(ActivateError::of_listing)?;
         let mut pending: BTreeSet<String> = live.into_iter().collect();
         pending.insert(node.clone());
-        let within = shared.deps.plane.allow(within, ROUND_TRIPS);
+        let within = shared.deps.fleet_store.allow_for_distance(within, ROUND_TRIPS);
         let now = env.wall();
-        let origin = Origin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
+        let origin =
+            RevisionOrigin { author: node, author_kind: "node".into(), source: "rehearsal".into(), created_at: now };
         let was = EarlierActivation { revision: "the rehearsed revision".into(), epoch: 0, activated_at: now, origin };
         let question = KeptRecord { was: was.clone(), body }.encode();
 

@@ -2,27 +2,26 @@
 //!
 //! A call works for some seconds. It skips what has the key already, and replaces each record by compare-and-set, so
 //! it can end at any time and begin again. Each node seals its own history. The earlier keys stay in the store, wrapped
-//! under the active one, for the records that are never rewritten. Uses the fleet's slots and [`crate::local`].
+//! under the active one, for the records that are never rewritten. Uses the fleet's slots and [`crewlet_state::database`].
 //! Tests: `control/tests/rekey.rs`, `engine/node/tests/node/sealed.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error};
-use coordproto::presence::Presence;
-use coordproto::record::kept::{TrialRecord, undone_key};
-use coordproto::record::secret::{Sealed, Secret};
-use engine::slots::table::Change;
+use coordproto::record::secret::{SealedValue, SecretRecord};
+use crewlet_state::database::DatabaseError;
+use crewlet_state::fleet_store::ask::json;
+use crewlet_state::seal::{Keyring, fleet, sealed_with};
+use engine::slots::table::ChangeAnswer;
+use nodeproto::api::config::Verdict;
+use nodeproto::api::secrets::Rekeyed;
+use nodeproto::presence::Presence;
+use nodeproto::record::kept::{TrialRecord, undone_key};
 use serde::{Deserialize, Serialize};
 
 use super::secrets::purpose;
 use super::{Control, SecretError, SharedControl, document, trial};
-use crate::api::config::Verdict;
-use crate::api::secrets::{NotResealed, Rekeyed};
-use crate::local::LocalError;
-use crate::plane::ask::json;
-use crate::plane::on;
-use crate::seal::{Keyring, fleet, sealed_with};
 
 /// The subject on which nodes are asked to seal their own history.
 const REKEY_SUBJECT: &str = "rekey";
@@ -33,12 +32,6 @@ const REKEY_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An envelope's key id ends within this many bytes.
 const HEAD_BYTES: u32 = 128;
-
-impl Rekeyed {
-    fn left(&mut self, what: impl Into<String>, why: impl ToString) {
-        self.left.push(NotResealed { what: what.into(), why: why.to_string() });
-    }
-}
 
 /// A node's answer about its own history.
 #[derive(Default, Serialize, Deserialize)]
@@ -56,7 +49,7 @@ impl Control {
     pub async fn rekey(&self) -> Result<Rekeyed, SecretError> {
         let shared = &self.0;
         let key = shared.deps.keyring.wanted_id().ok_or(SecretError::NoKeyring)?;
-        let present = shared.deps.plane.nodes().await?;
+        let present = shared.deps.fleet_store.nodes().await?;
         let nodes: BTreeMap<String, Verdict> = present
             .iter()
             .filter(|(_, about)| !shared.deps.keyring.wraps_for(&about.opens()))
@@ -87,10 +80,10 @@ impl SharedControl {
     /// Wraps the earlier keys under the active one, and seals the seats' histories with it.
     async fn rekey_conversations(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
         let env = &self.deps.env;
-        let plane = &self.deps.plane;
+        let fleet_store = &self.deps.fleet_store;
         let keyring = &self.deps.keyring;
         let key = done.key_id.clone();
-        let Some(missing) = on!(plane, store => fleet::retire(store.keys(), keyring, &key).await)? else {
+        let Some(missing) = fleet::retire(fleet_store.keys(), keyring, &key).await? else {
             return Ok(());
         };
         for id in missing {
@@ -99,7 +92,7 @@ impl SharedControl {
         let is_stale = |envelope: Option<&[u8]>| envelope.and_then(sealed_with) != Some(&key);
         let until = env.now() + RESEAL_TIME_PER_CALL;
         let job = format!("rekey {key}");
-        let revised = on!(plane, store => store.conversations().for_job(job).reseal_histories(is_stale, until).await)?;
+        let revised = fleet_store.conversations().for_job(job).reseal_histories(is_stale, until).await?;
         done.sealed += revised.changed;
         done.more = revised.more;
         if let Some(first) = revised.unopened.first() {
@@ -110,10 +103,10 @@ impl SharedControl {
 
     async fn rekey_secrets(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
         let env = &self.deps.env;
-        let plane = &self.deps.plane;
+        let fleet_store = &self.deps.fleet_store;
         let keyring = &self.deps.keyring;
         let by = env.now() + RESEAL_TIME_PER_CALL;
-        for row in on!(plane, store => store.secrets().list_by_quorum().await).map_err(Error::Unknown)? {
+        for row in fleet_store.secrets().list_by_quorum().await.map_err(Error::Unknown)? {
             let secret = row.record;
             let revision = row.revision;
             let what = format!("the secret {}", secret.name);
@@ -123,17 +116,17 @@ impl SharedControl {
                     done.more = true;
                     break;
                 }
-                Ok(Some(sealed)) => Sealed::new(sealed)?,
+                Ok(Some(sealed)) => SealedValue::new(sealed)?,
                 Err(error) => {
                     done.left(what, error);
                     continue;
                 }
             };
-            match on!(plane, store => store.secrets().update(&Secret { sealed, ..secret }, revision).await) {
-                Ok(Change::Applied(_)) => done.sealed += 1,
+            match fleet_store.secrets().update(&SecretRecord { sealed, ..secret }, revision).await {
+                Ok(ChangeAnswer::Applied(_)) => done.sealed += 1,
                 // The next call looks at the newer value.
-                Ok(Change::Conflict(_)) => done.more = true,
-                Ok(Change::Absent) => {}
+                Ok(ChangeAnswer::Conflict(_)) => done.more = true,
+                Ok(ChangeAnswer::Absent) => {}
                 Err(error) => done.left(what, error),
             }
         }
@@ -143,10 +136,10 @@ impl SharedControl {
     /// Seals the active configuration, its copies, and the digest of the undone one. Their epochs stay, so no node
     /// applies anything.
     async fn rekey_configurations(&self, done: &mut Rekeyed) -> Result<(), SecretError> {
-        let plane = &self.deps.plane;
+        let fleet_store = &self.deps.fleet_store;
         let seal = |body: &bytes::Bytes| self.deps.keyring.reseal(document::PURPOSE, body).map_err(Cause::undecodable);
-        for key in on!(plane, store => store.config().sealed_bodies().await).map_err(Error::Unknown)? {
-            match on!(plane, store => store.config().reseal(&key, seal).await) {
+        for key in fleet_store.revisions().sealed_bodies().await.map_err(Error::Unknown)? {
+            match fleet_store.revisions().reseal(&key, seal).await {
                 Ok(sealed) => done.sealed += usize::from(sealed),
                 Err(error) => done.left(format!("the configuration at {key}"), error),
             }
@@ -155,10 +148,10 @@ impl SharedControl {
             let record = TrialRecord::decode(record)?;
             let sealed = self.deps.keyring.reseal(trial::DIGEST_PURPOSE, record.content.bytes());
             let Some(sealed) = sealed.map_err(Cause::undecodable)? else { return Ok(None) };
-            let content = Sealed::new(sealed).map_err(Cause::undecodable)?;
+            let content = SealedValue::new(sealed).map_err(Cause::undecodable)?;
             Ok(Some(TrialRecord { content, ..record }.encode()))
         };
-        match on!(plane, store => store.config().reseal(&undone_key(), seal).await) {
+        match fleet_store.revisions().reseal(&undone_key(), seal).await {
             Ok(sealed) => done.sealed += usize::from(sealed),
             Err(error) => done.left("the mark of the undone configuration", error),
         }
@@ -180,7 +173,7 @@ impl SharedControl {
             }
         }
         // The history of a client node with a generated id ends with its process.
-        for node in missing.into_iter().filter(|node| !coordproto::presence::is_transient(node)) {
+        for node in missing.into_iter().filter(|node| !coordproto::record::hints::is_transient(node)) {
             done.left(
                 format!("the history of {node}"),
                 format!("no answer within {} s", REKEY_REPLY_TIMEOUT.as_secs()),
@@ -196,8 +189,7 @@ impl SharedControl {
             let node = self.options.node.clone();
             let mut rekeyed = Rekeyed { key_id: key.to_string(), ..Rekeyed::default() };
             if self.deps.keyring.is_of_client_node()
-                && let Err(error) =
-                    on!(&self.deps.plane, store => Box::pin(fleet::refresh(store.keys(), &self.deps.keyring)).await)
+                && let Err(error) = Box::pin(fleet::refresh(self.deps.fleet_store.keys(), &self.deps.keyring)).await
             {
                 rekeyed.left(format!("the keys of {node}"), error);
             }
@@ -226,7 +218,7 @@ impl SharedControl {
         self.topic(REKEY_SUBJECT).serve(answer, |unknown| tracing::debug!(%unknown, "rekey_not_answered")).await;
     }
 
-    async fn rekey_history(&self, keyring: &Keyring, done: &mut Rekeyed) -> Result<(), LocalError> {
+    async fn rekey_history(&self, keyring: &Keyring, done: &mut Rekeyed) -> Result<(), DatabaseError> {
         let env = &self.deps.env;
         let local = &self.deps.local;
         let by = env.now() + RESEAL_TIME_PER_CALL;

@@ -2,11 +2,11 @@
 //!
 //! Uses `activate`. Tests: `control/tests`.
 
-use engine::slots::config::Target;
+use engine::slots::config::ActiveRevision;
+use nodeproto::api::payload::{Payload, RevisionKept};
 
 use super::activate::{ActivateError, Activated, Author};
 use super::{Control, SharedControl};
-use crate::api::payload::{Payload, RevisionKept};
 
 /// The event after a reload.
 pub(super) const RELOADED: &str = "config_reloaded";
@@ -36,7 +36,7 @@ impl Control {
 }
 
 impl SharedControl {
-    pub(super) async fn reload(&self, target: &Target, author: &Author) -> Result<Activated, ActivateError> {
+    pub(super) async fn reload(&self, target: &ActiveRevision, author: &Author) -> Result<Activated, ActivateError> {
         let company = match self.open_company(target).await {
             // The other nodes may have its key.
             Err(error) if error.is_about_content() => {

@@ -5,17 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use coordproto::presence::is_transient;
+use coordproto::record::hints::is_transient;
 use coordproto::record::status::ApplyStatus;
-use engine::slots::config::Target;
+use crewlet_cluster::monitor::nodes::silence;
+use crewlet_cluster::status::fleet::bare;
+use engine::slots::config::ActiveRevision;
 use jiff::SignedDuration;
+use nodeproto::api::config::{ActiveRollout, NodeProgress, Progress, Rollout};
+use nodeproto::api::fleet::NodeView;
 
 use super::{ActivateError, Control, SharedControl};
-use crate::api::config::{ActiveRollout, NodeProgress, Progress, Rollout};
-use crate::api::fleet::NodeView;
-use crate::cluster::monitor::nodes::silence;
-use crate::plane::on;
-use crate::status::fleet::bare;
 
 /// An undo first moves the pointer, and then records what it undid. For this long, it looks like any other activation.
 const UNDO_RECORD_DELAY: SignedDuration = SignedDuration::from_secs(2);
@@ -26,7 +25,7 @@ pub(crate) async fn active(control: &Control) -> Result<Option<ActiveRollout>, A
     let rollout = Box::pin(control.rollout(&target.revision, target.epoch)).await?;
     let confirm_seconds_left = control.0.trial_time_left(&target).await?.map(|left| left.as_secs());
     let undo_target = Box::pin(control.0.undo_target(&target)).await?;
-    let Target { revision, epoch, activated_at, .. } = target;
+    let ActiveRevision { revision, epoch, activated_at, .. } = target;
     Ok(Some(ActiveRollout { rollout, revision, epoch, activated_at, confirm_seconds_left, undo_target }))
 }
 
@@ -50,8 +49,8 @@ impl Control {
 
 impl SharedControl {
     /// The verdict on a revision that `current` has replaced.
-    async fn progress_of_replaced(&self, revision: &str, current: &Target) -> Result<Progress, ActivateError> {
-        let last_undone = on!(&self.deps.plane, store => store.config().undone().await)?;
+    async fn progress_of_replaced(&self, revision: &str, current: &ActiveRevision) -> Result<Progress, ActivateError> {
+        let last_undone = self.deps.fleet_store.revisions().undone().await?;
         let replaced_for = current.activated_at.duration_until(self.deps.env.wall());
         if last_undone.is_some_and(|undone| undone.revision == revision) {
             Ok(Progress::Undone)
@@ -65,14 +64,14 @@ impl SharedControl {
     /// The nodes that a rollout waits for.
     /// `--wait` asks several times a second, so this reads nothing about their seats.
     async fn live_nodes_with_reports(&self) -> Result<BTreeMap<String, NodeView>, ActivateError> {
-        let plane = &self.deps.plane;
-        let present = plane.node_leases().await.map_err(ActivateError::of_listing)?;
+        let fleet_store = &self.deps.fleet_store;
+        let present = fleet_store.node_leases().await.map_err(ActivateError::of_listing)?;
         let mut live: BTreeMap<String, NodeView> =
             present.iter().map(bare).map(|id| (id.clone(), NodeView { id, ..NodeView::default() })).collect();
         // Without the reports, every result stays open, and the caller asks again.
-        if let Ok(reports) = on!(plane, store => store.status().fleet().await) {
+        if let Ok(reports) = fleet_store.status().fleet().await {
             // A client node with a generated id that has missed its renewals has probably ended, and never returns.
-            let lease_ttl = on!(plane, store => store.lease_ttl());
+            let lease_ttl = fleet_store.lease_ttl();
             for lease in present.iter().filter(|lease| is_transient(&bare(lease))) {
                 if silence(lease, lease_ttl, reports.clock).is_some() {
                     live.remove(&bare(lease));

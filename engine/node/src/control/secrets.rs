@@ -6,17 +6,16 @@
 use std::collections::BTreeMap;
 
 use coordproto::answer::{BadArgument, Error};
-use coordproto::record::keyed::Keyed;
-use coordproto::record::secret::{Sealed, Secret};
+use coordproto::record::keyed::KeyedRecord;
+use coordproto::record::secret::{SealedValue, SecretRecord};
+use crewlet_state::database::DatabaseError;
+use crewlet_state::seal::{Keyring, SealError, sealed_with};
 use jiff::Timestamp;
+use nodeproto::api::config::Verdict;
+use nodeproto::api::payload::{Payload, SecretUsed};
 use zeroize::Zeroizing;
 
 use super::{ActivateError, Author, Control};
-use crate::api::config::Verdict;
-use crate::api::payload::{Payload, SecretUsed};
-use crate::local::LocalError;
-use crate::plane::on;
-use crate::seal::{Keyring, SealError, sealed_with};
 
 /// The largest value, in bytes.
 const VALUE_BYTES_MAX: usize = 64 << 10;
@@ -74,7 +73,7 @@ pub enum SecretError {
     UseUnknown(Box<ActivateError>),
     /// The database of a stopped node failed.
     #[error(transparent)]
-    Local(LocalError),
+    Database(DatabaseError),
     /// The live nodes could not be listed.
     #[error(transparent)]
     Fleet(#[from] engine::Error),
@@ -98,8 +97,8 @@ impl Control {
     /// # Errors
     /// Unknown. Only a cut-off leader gives a shorter list, for up to 20 s.
     pub async fn secrets(&self) -> Result<Vec<SecretRow>, SecretError> {
-        let secrets = on!(&self.0.deps.plane, store => store.secrets().list().await).map_err(Error::Unknown)?;
-        let row = |secret: Secret| SecretRow {
+        let secrets = self.0.deps.fleet_store.secrets().list().await.map_err(Error::Unknown)?;
+        let row = |secret: SecretRecord| SecretRow {
             key_id: sealed_with(secret.sealed.bytes()).map(str::to_owned),
             name: secret.name,
             by: secret.by,
@@ -114,7 +113,7 @@ impl Control {
     /// See [`SecretError`].
     pub async fn reveal(&self, name: &str, author: &Author) -> Result<Option<Zeroizing<Vec<u8>>>, SecretError> {
         let shared = &self.0;
-        let Some(secret) = on!(&shared.deps.plane, store => store.secrets().get(name).await)? else { return Ok(None) };
+        let Some(secret) = shared.deps.fleet_store.secrets().get(name).await? else { return Ok(None) };
         let value = shared.deps.keyring.open(&purpose(name), secret.record.sealed.bytes())?;
         let payload = Payload::Secret(SecretUsed { name: name.to_owned(), by: author.name.clone() });
         shared.record_event(REVEALED, false, format!("{} read the secret {name}", author.name), payload).await;
@@ -128,7 +127,7 @@ impl Control {
     pub async fn set_secret(&self, name: &str, value: &[u8], author: &Author) -> Result<(), SecretError> {
         let deps = &self.0.deps;
         let secret = seal(&deps.keyring, name, value, author, deps.env.wall())?;
-        if !on!(&deps.plane, store => store.secrets().has_room_for(name, SECRETS_MAX).await)? {
+        if !deps.fleet_store.secrets().has_room_for(name, SECRETS_MAX).await? {
             let rule = format!("a fleet has at most {SECRETS_MAX}");
             return Err(BadArgument::new(SECRETS_COUNT, (SECRETS_MAX + 1).to_string(), rule).into());
         }
@@ -136,7 +135,7 @@ impl Control {
         if !is_usable(value) {
             self.check_unused(name).await?;
         }
-        on!(&deps.plane, store => store.secrets().put(&secret).await)?;
+        deps.fleet_store.secrets().put(&secret).await?;
         Ok(())
     }
 
@@ -146,10 +145,10 @@ impl Control {
     /// See [`SecretError`].
     pub async fn unset_secret(&self, name: &str, author: &Author) -> Result<bool, SecretError> {
         let has_variable = (self.0.options.environment)(name).is_some_and(|value| !value.is_empty());
-        if !has_variable && on!(&self.0.deps.plane, store => store.secrets().get(name).await)?.is_some() {
+        if !has_variable && self.0.deps.fleet_store.secrets().get(name).await?.is_some() {
             self.check_unused(name).await?;
         }
-        let was_set = on!(&self.0.deps.plane, store => store.secrets().delete_current(name).await)?;
+        let was_set = self.0.deps.fleet_store.secrets().delete_current(name).await?;
         // An earlier call may have deleted it, and ended as unknown.
         self.0.announce_removal(name).await;
         if was_set {
@@ -180,17 +179,17 @@ pub(super) fn seal(
     value: &[u8],
     author: &Author,
     at: Timestamp,
-) -> Result<Secret, SecretError> {
+) -> Result<SecretRecord, SecretError> {
     // The name is checked before the value is sealed.
-    Secret::key_of(name)?;
+    SecretRecord::key_of(name)?;
     if keyring.active_id().is_none() {
         return Err(SecretError::NoKeyring);
     }
     if value.len() > VALUE_BYTES_MAX {
         return Err(SecretError::TooLarge(value.len()));
     }
-    let sealed = Sealed::new(keyring.seal(&purpose(name), value)?)?;
-    Ok(Secret { name: name.to_owned(), sealed, by: author.name.clone(), at })
+    let sealed = SealedValue::new(keyring.seal(&purpose(name), value)?)?;
+    Ok(SecretRecord { name: name.to_owned(), sealed, by: author.name.clone(), at })
 }
 
 /// What a secret is sealed for.

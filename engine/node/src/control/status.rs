@@ -1,14 +1,15 @@
-//! Reads the fleet's status. Uses [`crate::status`]. Tests: `control/tests`.
+//! Reads the fleet's status. Uses [`crewlet_cluster::status`]. Tests: `control/tests`.
+
+use crewlet_cluster::status::{Sources, budgets, placement};
+use nodeproto::api::budgets::BudgetView;
+use nodeproto::api::seats::SeatPlacement;
 
 use super::{Control, Dependencies};
-use crate::api::budgets::BudgetView;
-use crate::api::seats::SeatPlacement;
-use crate::status::{Sources, budgets, placement};
 
 impl<'a> From<&'a Control> for Sources<'a> {
     fn from(control: &'a Control) -> Sources<'a> {
-        let Dependencies { env, plane, runtime, keyring, .. } = &control.0.deps;
-        Sources { env, plane, runtime, keyring, node: control.node() }
+        let Dependencies { env, fleet_store, runtime, keyring, .. } = &control.0.deps;
+        Sources { env, fleet_store, runtime, keyring, node: control.node() }
     }
 }
 

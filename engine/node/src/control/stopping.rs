@@ -7,23 +7,23 @@ use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordproto::api::info::ReplicaState;
-use coordproto::cluster::pairs;
-use coordproto::fault::Kind;
-use coordproto::placement::{Node, unplaceable};
-use coordproto::presence::Presence;
+use coordproto::jetstream::info::ReplicaState;
+use coordproto::placement::{PlacementNode, unplaceable};
+use crewlet_cluster::certificates::CREDENTIALS_FILE;
+use crewlet_cluster::status::margin;
+use crewlet_state::fleet_store::ask::json;
+use crewlet_state::fleet_store::{Nodes, members_of};
+use crewlet_state::seal::sealed_with;
+use crewlet_state::seal::source::JOIN_ID;
 use engine::Acquire;
-use engine::slots::config::Payload;
+use engine::slots::config::RevisionBody;
+use nodeproto::api::node::{MayStop, StopCheck, StopReason};
+use nodeproto::cluster::pairs;
+use nodeproto::fault::Kind;
+use nodeproto::presence::Presence;
 use serde::{Deserialize, Serialize};
 
 use super::{Control, Dependencies, SharedControl};
-use crate::api::node::{MayStop, StopCheck, StopReason};
-use crate::cluster::certificates::CREDENTIALS_FILE;
-use crate::plane::ask::json;
-use crate::plane::{Nodes, Plane, members_of, on};
-use crate::seal::sealed_with;
-use crate::seal::source::JOIN_ID;
-use crate::status::margin;
 
 /// The subject on which a node is asked to stop.
 const DRAIN_SUBJECT: &str = "drain";
@@ -58,7 +58,7 @@ impl Control {
     /// Unknown, when the list of nodes cannot be read.
     pub(crate) async fn may_stop(&self, node: &str) -> Result<Option<(StopCheck, Option<String>)>, engine::Error> {
         let shared = &self.0;
-        let mut present = shared.deps.plane.nodes().await?;
+        let mut present = shared.deps.fleet_store.nodes().await?;
         // Another node that is draining cannot take over any work, so it does not count.
         present.retain(|id, about| id == node || about.draining != Some(true));
         let Some(about) = present.get(node) else { return Ok(None) };
@@ -88,19 +88,19 @@ impl Control {
     /// # Errors
     /// Unknown.
     pub async fn stop_alone(&self) -> Result<Option<Box<dyn Any + Send>>, engine::Error> {
-        on!(&self.0.deps.plane, store => match store.acquire("worker:drain", DRAIN_LOCK_TTL).await? {
+        match self.0.deps.fleet_store.acquire("worker:drain", DRAIN_LOCK_TTL).await? {
             Acquire::Held(lease) => Ok(Some(Box::new(lease) as Box<dyn Any + Send>)),
             Acquire::Refused(_) => Ok(None),
-        })
+        }
     }
 
     /// Waits until the fleet's list says that a node stops. A check of another node relies on it.
     async fn until_drain_is_shown(&self, node: &str) {
-        let Dependencies { env, plane, .. } = &self.0.deps;
+        let Dependencies { env, fleet_store, .. } = &self.0.deps;
         let by = env.now() + DRAIN_SHOWN_TIMEOUT;
         while env.now() < by {
             let stops = |present: &Nodes| present.get(node).is_none_or(|about| about.draining == Some(true));
-            match plane.nodes().await {
+            match fleet_store.nodes().await {
                 Ok(present) if stops(&present) => return,
                 Ok(_) => {}
                 Err(error) => tracing::debug!(%error, "nodes_not_listed"),
@@ -158,7 +158,7 @@ impl SharedControl {
 
     /// The seats that only this node may hold.
     async fn seats_without_a_place(&self, node: &str, present: &Nodes) -> Option<StopReason> {
-        let target = match on!(&self.deps.plane, store => store.config().target().await) {
+        let target = match self.deps.fleet_store.config().target().await {
             Ok(target) => target?,
             Err(error) => return Some(unknown(format!("the company's current revision is unknown: {error}"))),
         };
@@ -166,9 +166,9 @@ impl SharedControl {
         let Some(applied) = applied else {
             return Some(unknown(format!("{} has not applied the current company yet", self.options.node)));
         };
-        let mut nodes: BTreeMap<String, Node> =
+        let mut nodes: BTreeMap<String, PlacementNode> =
             present.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
-        let dark = |nodes: &BTreeMap<String, Node>| -> BTreeSet<String> {
+        let dark = |nodes: &BTreeMap<String, PlacementNode>| -> BTreeSet<String> {
             let roles = applied.company.roles.iter().map(|(seat, role)| (seat.as_str(), &role.placement));
             unplaceable(roles, nodes).map(|(seat, _)| seat.to_owned()).collect()
         };
@@ -199,7 +199,7 @@ impl SharedControl {
 
     /// The keys that only this node has, if something is sealed with them.
     async fn keys_without_a_holder(&self, node: &str, present: &Nodes) -> Vec<StopReason> {
-        let plane = &self.deps.plane;
+        let fleet_store = &self.deps.fleet_store;
         let mut own = present.get(node).and_then(|about| about.key_ids.clone()).unwrap_or_default();
         let mut silent = BTreeSet::new();
         for (id, about) in present.iter().filter(|(id, _)| *id != node) {
@@ -218,15 +218,15 @@ impl SharedControl {
                     keys.entry(key.to_owned()).or_default().insert(what);
                 }
             };
-            for row in on!(plane, store => store.secrets().list_by_quorum().await)? {
+            for row in fleet_store.secrets().list_by_quorum().await? {
                 note(row.record.sealed.bytes(), format!("the secret {}", row.record.name));
             }
-            if let Some(target) = on!(plane, store => store.config().target().await)?
-                && let Payload::Body(body) = on!(plane, store => store.config().payload(&target.revision).await)?
+            if let Some(target) = fleet_store.config().target().await?
+                && let RevisionBody::Body(body) = fleet_store.config().payload(&target.revision).await?
             {
                 note(&body, "the configuration".to_owned());
             }
-            for key in on!(plane, store => store.keys().get(()).await)?.into_iter().flat_map(|row| row.record.keys) {
+            for key in fleet_store.keys().get(()).await?.into_iter().flat_map(|row| row.record.keys) {
                 keys.entry(key.0).or_default().insert("the conversations".to_owned());
             }
             Ok::<_, coordproto::answer::Error>(keys)
@@ -249,7 +249,7 @@ impl SharedControl {
     /// The current members. A node's file names a retired member until the node restarts,
     /// but the buckets show the successor.
     async fn after_replacement(&self, listed: BTreeSet<String>, present: &Nodes) -> BTreeSet<String> {
-        let Plane::Nats(store) = &self.deps.plane else { return listed };
+        let Some(store) = self.deps.fleet_store.nats() else { return listed };
         if listed.iter().all(|member| present.contains_key(member)) {
             return listed;
         }
@@ -262,10 +262,13 @@ impl SharedControl {
     /// Objects if the remaining members do not reach each other directly.
     /// Brokers forward a request over one link at most.
     async fn links_left(&self, node: &str, brokers: &BTreeSet<String>, present: &Nodes) -> Vec<StopReason> {
-        let Dependencies { env, plane: plane @ Plane::Nats(_), .. } = &self.deps else { return Vec::new() };
+        let Dependencies { env, fleet_store, .. } = &self.deps;
+        if fleet_store.nats().is_none() {
+            return Vec::new();
+        };
         let staying =
             brokers.iter().filter(|broker| *broker != node && present.contains_key(*broker)).cloned().collect();
-        let links = margin::links(env, plane, &staying).await;
+        let links = margin::links(env, fleet_store, &staying).await;
         let reason = |(a, b)| match links.between(a, b) {
             Some(true) => None,
             Some(false) => Some(no(format!("the members that stay cannot reach each other: {a} and {b} have no link"))),
@@ -276,7 +279,7 @@ impl SharedControl {
 
     /// Whether each bucket keeps a majority of current replicas.
     async fn replicas_left(&self, node: &str) -> Vec<StopReason> {
-        let Plane::Nats(store) = &self.deps.plane else { return Vec::new() };
+        let Some(store) = self.deps.fleet_store.nats() else { return Vec::new() };
         let env = &self.deps.env;
         let by = env.now() + CATCH_UP_TIMEOUT;
         loop {

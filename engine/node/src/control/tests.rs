@@ -24,21 +24,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::posture::Posture;
+use crewlet_state::applied::{Applied, Runtime};
+use crewlet_state::database::{Database, Event, EventQuery};
+use crewlet_state::seal::Keyring;
+use crewlet_state::stage::{Part, Stage, Step};
 use engine::env::Env;
 use engine::store::faulty::Fault;
 use engine::tasks::{self, Task};
+use nodeproto::api::config::Progress;
+use nodeproto::api::fleet::FleetView;
+use nodeproto::posture::Posture;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::stage::{Part, Stage, Step};
 use super::{ActivateError, Activated, Author, AuthorKind, Change, Control, Dependencies, Expect, Options};
-use crate::api::config::Progress;
-use crate::api::fleet::FleetView;
-use crate::local::{Event, EventQuery, Local};
-use crate::plane::Plane;
-use crate::runtime::{Applied, Runtime};
-use crate::seal::Keyring;
 use crate::testing::{self};
 
 type Presence = testing::Held;
@@ -118,7 +117,7 @@ impl Fleet {
 
     /// Starts a node on its own data, which stays when it ends.
     async fn node_with(&self, name: &str, set: impl FnOnce(&mut Options), keyring: Keyring) -> Node {
-        let about = json!({"key_ids": keyring.key_ids(), "company_version": coordproto::company::VERSION});
+        let about = json!({"key_ids": keyring.key_ids(), "company_version": nodeproto::company::VERSION});
         let (env, store, presence) = self.presence(name, about).await;
         let script = |stage| Script { env: env.clone(), stage, does: Arc::default(), asked: Arc::default() };
         let (build, after) = (script(Stage::Tools), script(Stage::Mailboxes));
@@ -131,14 +130,14 @@ impl Fleet {
         };
         set(&mut options);
         let local = self.database(&env, name).await;
-        let deps = Dependencies { env, plane: Plane::Test(store), local, keyring, runtime: Runtime::default() };
+        let deps = Dependencies { env, fleet_store: store, local, keyring, runtime: Runtime::default() };
         let (reconciler, control) = super::new(deps, options);
         let running = tasks::spawn(async move { reconciler.run().await.expect("the node starts") });
         Node { control, build, after, variables, running, _presence: presence }
     }
 
     /// Announces a node without a control plane.
-    async fn presence(&self, name: &str, about: Value) -> (Env, testing::Joined, Presence) {
+    async fn presence(&self, name: &str, about: Value) -> (Env, crewlet_state::fleet_store::FleetStore, Presence) {
         let env = Env::seeded(name.bytes().map(u64::from).sum());
         let store = testing::open(&env, &self.store, name).await;
         let presence = testing::announce(&store, about).await;
@@ -168,7 +167,7 @@ impl Node {
         self.control.decision().posture
     }
 
-    fn local(&self) -> &Local {
+    fn local(&self) -> &Database {
         &self.control.deps().local
     }
 
@@ -182,8 +181,8 @@ impl Node {
     }
 
     async fn fleet(&self) -> FleetView {
-        let faults = crate::observe::faults::Faults::new(self.control.deps().env.clone());
-        crate::status::fleet::report((&self.control).into(), &faults, false).await.unwrap().fleet
+        let faults = crewlet_state::observe::faults::Faults::new(self.control.deps().env.clone());
+        crewlet_cluster::status::fleet::report((&self.control).into(), &faults, false).await.unwrap().fleet
     }
 
     /// Lets the other nodes fetch missed events from this one.

@@ -1,13 +1,12 @@
 //! Looks for the programs of the company's MCP servers, when a document is rehearsed.
 //!
-//! An apply goes on without them: [`crate::mcp`] shows a server that does not start, and tries it again. Tests: in this file.
+//! An apply goes on without them: [`crewlet_agents::mcp`] shows a server that does not start, and tries it again. Tests: in this file.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
+use crewlet_state::applied::Applied;
 use engine::tasks;
-
-use crate::runtime::Applied;
 
 /// A fault for each server that this node cannot start.
 pub(super) async fn faults(next: &Applied) -> Vec<String> {
@@ -64,7 +63,7 @@ mod tests {
     #[tokio::test]
     async fn server_with_a_url_needs_no_program_and_a_valid_url() {
         let servers = serde_json::json!({"good": {"url": "${GOOD}"}, "bad": {"url": "${BAD}"}});
-        let company = coordproto::company::Company::adopt(&serde_json::json!({"name": "a", "mcp_servers": servers}));
+        let company = nodeproto::company::Company::adopt(&serde_json::json!({"name": "a", "mcp_servers": servers}));
         let variables =
             |name: &str| Some(if name == "GOOD" { "http://127.0.0.1:1/mcp\n" } else { "hunter2" }.to_owned());
         let next = Applied {
@@ -72,7 +71,7 @@ mod tests {
             revision: "cfg-1".to_owned(),
             activated_at: jiff::Timestamp::UNIX_EPOCH,
             company: company.unwrap(),
-            values: crate::runtime::values::Values::new([].into(), std::sync::Arc::new(variables)),
+            values: crewlet_state::applied::values::Values::new([].into(), std::sync::Arc::new(variables)),
         };
         assert_eq!(faults(&next).await, ["mcp_servers.bad.url: its value on this node is no http or https URL"]);
     }

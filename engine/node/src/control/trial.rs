@@ -9,10 +9,13 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::record::config::Proposal;
-use coordproto::record::kept::{Keep, KeptRecord, Trial};
-use coordproto::record::secret::Sealed;
-use engine::slots::config::Target;
+use coordproto::record::config::ActivationProposal;
+use coordproto::record::secret::SealedValue;
+use crewlet_state::database::REVISION_UNDONE;
+use engine::slots::config::ActiveRevision;
+use nodeproto::api::config::{UndoTarget, Undone};
+use nodeproto::api::payload::{Payload, RevisionKept, RevisionUndone};
+use nodeproto::record::kept::{Keep, KeptRecord, Trial};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -20,10 +23,6 @@ use super::activate::{ActivateError, Activated, Author, AuthorKind, Expect};
 use super::apply::is_about_the_record;
 use super::document::Content;
 use super::{Control, SharedControl, fetch};
-use crate::api::config::{UndoTarget, Undone};
-use crate::api::payload::{Payload, RevisionKept, RevisionUndone};
-use crate::local::REVISION_UNDONE;
-use crate::plane::on;
 
 /// The purpose under which the keyring seals a document's digest.
 pub(super) const DIGEST_PURPOSE: &str = "config-digest";
@@ -39,7 +38,7 @@ const UNDO_JITTER: Duration = Duration::from_secs(1);
 
 /// The revision before one activation.
 pub(super) struct KnownUndoTarget {
-    activation: Target,
+    activation: ActiveRevision,
     earlier: UndoTarget,
 }
 
@@ -62,10 +61,10 @@ impl Control {
     /// Unknown, or the active revision is not the expected one.
     pub(crate) async fn confirm(&self, author: &Author, expect: &Expect) -> Result<bool, ActivateError> {
         let shared = &self.0;
-        let Some(Target { revision, epoch, .. }) = shared.read_expected_pointer(expect).await? else {
+        let Some(ActiveRevision { revision, epoch, .. }) = shared.read_expected_pointer(expect).await? else {
             return Ok(false);
         };
-        if !on!(&shared.deps.plane, store => store.config().end_trial(&revision).await)? {
+        if !shared.deps.fleet_store.revisions().end_trial(&revision).await? {
             return Ok(false);
         }
         let payload = Payload::Kept(RevisionKept { revision_id: revision.clone(), epoch, by: author.name.clone() });
@@ -76,7 +75,7 @@ impl Control {
 
 impl SharedControl {
     /// Reads the pointer, and refuses one that does not meet the condition.
-    pub(super) async fn read_expected_pointer(&self, expect: &Expect) -> Result<Option<Target>, ActivateError> {
+    pub(super) async fn read_expected_pointer(&self, expect: &Expect) -> Result<Option<ActiveRevision>, ActivateError> {
         let current = self.read_pointer().await?;
         expect.check(current.as_ref())?;
         Ok(current)
@@ -115,8 +114,8 @@ impl SharedControl {
     }
 
     /// How long a revision is still on trial.
-    pub(super) async fn trial_time_left(&self, target: &Target) -> Result<Option<Duration>, ActivateError> {
-        let trial = on!(&self.deps.plane, store => store.config().trial(&target.revision).await)?;
+    pub(super) async fn trial_time_left(&self, target: &ActiveRevision) -> Result<Option<Duration>, ActivateError> {
+        let trial = self.deps.fleet_store.revisions().trial(&target.revision).await?;
         Ok(trial.and_then(|trial| match trial.record.state {
             Trial::Armed(seconds) => Some(Duration::from_secs(seconds.into()).saturating_sub(trial.age)),
             Trial::Undone => None,
@@ -126,13 +125,13 @@ impl SharedControl {
     /// The revision that an undo of `current` returns to. `None` if the fleet keeps none that this node can open.
     ///
     /// A dashboard asks every two seconds, and the record has a whole document. So the node reads it once for each activation.
-    pub(super) async fn undo_target(&self, current: &Target) -> Result<Option<UndoTarget>, ActivateError> {
+    pub(super) async fn undo_target(&self, current: &ActiveRevision) -> Result<Option<UndoTarget>, ActivateError> {
         if let Some(known) = &*self.undo_target.lock()
             && known.activation == *current
         {
             return Ok(Some(known.earlier.clone()));
         }
-        let copy = match on!(&self.deps.plane, store => store.config().kept(Keep::Before(&current.revision)).await) {
+        let copy = match self.deps.fleet_store.revisions().kept(Keep::Before(&current.revision)).await {
             Err(Error::Unknown(unknown)) if is_about_the_record(&unknown.cause) => None,
             copy => copy?,
         };
@@ -143,7 +142,7 @@ impl SharedControl {
         Ok(Some(earlier))
     }
 
-    async fn undo_unconfirmed(&self, target: &Target) {
+    async fn undo_unconfirmed(&self, target: &ActiveRevision) {
         // An operator may have confirmed it, or another node may have undone it.
         if !matches!(self.trial_time_left(target).await, Ok(Some(left)) if left.is_zero()) {
             return;
@@ -158,9 +157,9 @@ impl SharedControl {
         }
     }
 
-    async fn undo(&self, current: &Target, author: &Author) -> Result<(Activated, Undone), ActivateError> {
+    async fn undo(&self, current: &ActiveRevision, author: &Author) -> Result<(Activated, Undone), ActivateError> {
         let undone = &current.revision;
-        let copy = on!(&self.deps.plane, store => store.config().kept(Keep::Before(undone)).await)?;
+        let copy = self.deps.fleet_store.revisions().kept(Keep::Before(undone)).await?;
         let Some(KeptRecord { was, body }) = copy else {
             let why =
                 format!("no revision before {undone} is kept; `crewlet config revisions` lists this node's history");
@@ -175,7 +174,10 @@ impl SharedControl {
         if let Err(error) = self.deps.local.add_revision(earlier).await {
             tracing::warn!(%error, revision = was.revision, "revision_not_adopted");
         }
-        let proposal = Proposal { expect: Some(undone.clone()), ..Proposal::new(&*was.revision, was.origin.clone()) };
+        let proposal = ActivationProposal {
+            expect: Some(undone.clone()),
+            ..ActivationProposal::new(&*was.revision, was.origin.clone())
+        };
         let target = self.move_pointer(&proposal, body, self.deps.env.wall(), &author.name).await?;
         // `rollout` waits only briefly for the record of the undo, so its write runs beside the announcement.
         let marked = self.write_trial(undone, &content, Trial::Undone);
@@ -200,15 +202,15 @@ impl SharedControl {
 
     /// The revision that was undone last, if it had this content.
     pub(super) async fn undone_with_content(&self, content: &Content) -> Result<Option<String>, ActivateError> {
-        let Some(record) = on!(&self.deps.plane, store => store.config().undone().await)? else { return Ok(None) };
+        let Some(record) = self.deps.fleet_store.revisions().undone().await? else { return Ok(None) };
         let digest = self.deps.keyring.open(DIGEST_PURPOSE, record.content.bytes());
         // A digest whose key is lost matches no content.
         Ok(digest.is_ok_and(|digest| digest[..] == Sha256::digest(&content.text)[..]).then_some(record.revision))
     }
 
     /// The digest of a document, sealed so that only the fleet's nodes can compare it.
-    pub(super) fn sealed_digest(&self, content: &Content) -> Result<Sealed, ActivateError> {
+    pub(super) fn sealed_digest(&self, content: &Content) -> Result<SealedValue, ActivateError> {
         let sealed = self.deps.keyring.seal(DIGEST_PURPOSE, &Sha256::digest(&content.text))?;
-        Sealed::new(sealed).map_err(ActivateError::BadArgument)
+        SealedValue::new(sealed).map_err(ActivateError::BadArgument)
     }
 }

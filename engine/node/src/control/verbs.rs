@@ -2,9 +2,10 @@
 //!
 //! Uses `activate`, `history` and `reload`. Tests: `engine/node/tests/node/together/texts.rs`.
 
-use coordproto::company::{self, Company};
-use coordproto::record::config::Proposal;
-use engine::slots::config::Target;
+use coordproto::record::config::ActivationProposal;
+use engine::slots::config::ActiveRevision;
+use nodeproto::api::payload::{Payload, RevisionKept, SecretUsed};
+use nodeproto::company::{self, Company};
 use serde_json::Value;
 
 use super::activate::{ActivateError, Activated, Author, Expect, seal_document};
@@ -12,8 +13,6 @@ use super::document::Content;
 use super::reload::RELOADED;
 use super::secrets::REVEALED;
 use super::{Control, SharedControl, fetch};
-use crate::api::payload::{Payload, RevisionKept, SecretUsed};
-use crate::plane::on;
 
 /// The active revision, if it has this document and meets the condition.
 pub(crate) async fn unchanged(
@@ -24,8 +23,8 @@ pub(crate) async fn unchanged(
     let shared = &control.0;
     // A leader that is cut off returns a stale pointer, and no write follows that would expose it.
     // So this reads by a quorum.
-    let current = on!(&shared.deps.plane, store => store.config().target_by_quorum().await)?;
-    let is_expected = |current: &Target| match expect {
+    let current = shared.deps.fleet_store.config().target_by_quorum().await?;
+    let is_expected = |current: &ActiveRevision| match expect {
         Expect::Any => true,
         Expect::Revision(expected) => *expected == current.revision,
         Expect::Absent => false,
@@ -97,7 +96,12 @@ pub(crate) async fn reactivate(
 
 impl SharedControl {
     /// Moves the pointer from `current` to a revision of this node's history.
-    async fn point_back(&self, id: &str, current: Option<&Target>, by: &Author) -> Result<Activated, ActivateError> {
+    async fn point_back(
+        &self,
+        id: &str,
+        current: Option<&ActiveRevision>,
+        by: &Author,
+    ) -> Result<Activated, ActivateError> {
         let stored = self.stored_revision(id).await?;
         let content = Content::open(&self.deps.keyring, &stored.body)?;
         let document = content.document()?;
@@ -107,16 +111,16 @@ impl SharedControl {
         // The history may have it under a key that other nodes have dropped.
         let body = seal_document(&self.deps.keyring, &content)?;
         // A trial that outlived its first activation would undo this one at once.
-        on!(&self.deps.plane, store => store.config().end_trial(id).await)?;
+        self.deps.fleet_store.revisions().end_trial(id).await?;
         if let Some(current) = current
             && let Err(error) = self.keep_for_undo(current, id).await
         {
             warnings.push(format!("`crewlet config undo` will not know revision {}: {error}", current.revision));
         }
-        let proposal = Proposal {
+        let proposal = ActivationProposal {
             expect: current.map(|current| current.revision.clone()),
             expect_absent: current.is_none(),
-            ..Proposal::new(id, fetch::origin(&stored))
+            ..ActivationProposal::new(id, fetch::origin(&stored))
         };
         let activated =
             self.move_and_announce(&proposal, body, self.deps.env.wall(), &content.summary, &by.name).await?;

@@ -1,6 +1,6 @@
 //! Takes the scheduled backups. The duty moves on after each, so that they spread over the hosts.
 //!
-//! Uses [`crate::cluster::backup`]. Tests: in this file, and `engine/node/tests/node/unattended/backups.rs`.
+//! Uses [`crewlet_cluster::backup`]. Tests: in this file, and `engine/node/tests/node/unattended/backups.rs`.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,17 +8,17 @@ use std::time::Duration;
 use std::{fs, io};
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::fault::Kind;
-use coordproto::posture::gate::Work;
+use crewlet_cluster::backup::{self, Error, Site, last, transfer};
+use crewlet_state::observe::metrics::node::BACKUP_INTERVAL;
+use crewlet_state::support::race::unless;
 use engine::tasks::blocking;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use nodeproto::fault::Kind;
+use nodeproto::posture::gate::Work;
 
 use super::{Duty, Parts};
-use crate::cluster::backup::{self, Error, Site, last, transfer};
-use crate::observe::metrics::node::BACKUP_INTERVAL;
-use crate::support::race::unless;
 
 /// The TTL of the duty follows the interval, within these bounds.
 const TTL: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(120));
@@ -86,7 +86,7 @@ pub(crate) async fn run(parts: &Parts) {
 
 /// Waits until the newest backup is as old as the schedule allows. Returns `false` if the store does not answer.
 async fn until_due(site: &Site, schedule: &Schedule) -> bool {
-    let Site { env, plane, keyring, .. } = site;
+    let Site { env, fleet_store, keyring, .. } = site;
     let every = schedule.every;
     loop {
         // Another backup of a lone node may lack its key, and so replaces no scheduled one.
@@ -95,7 +95,7 @@ async fn until_due(site: &Site, schedule: &Schedule) -> bool {
             let now = env.wall();
             Ok(blocking(move || age_of_newest(&directory, now)).await)
         } else {
-            last::age(env, plane).await
+            last::age(env, fleet_store).await
         };
         match age {
             Ok(Some(age)) if age < every => env.sleep(every - age).await,
@@ -120,7 +120,7 @@ fn age_of_newest(directory: &Path, now: Timestamp) -> Option<Duration> {
 }
 
 async fn take(site: &Site, schedule: &Schedule) -> Result<(), Error> {
-    let origin = site.plane.created().await?.unwrap_or_default().as_nanosecond().to_string();
+    let origin = site.fleet_store.created().await?.unwrap_or_default().as_nanosecond().to_string();
     let began = site.env.wall();
     let schedule = schedule.clone();
     let unfinished = format!(".{origin}{PARTIAL}");
@@ -133,7 +133,7 @@ async fn take(site: &Site, schedule: &Schedule) -> Result<(), Error> {
         kept.and_then(|kept| cleaned.map(|()| kept).map_err(Error::io(&schedule.path)))
     });
     let (manifest, path) = kept.await?;
-    last::record(&site.env, &site.plane, &manifest).await?;
+    last::record(&site.env, &site.fleet_store, &manifest).await?;
     tracing::info!(path = %path.display(), "scheduled_backup_taken");
     Ok(())
 }
@@ -194,8 +194,12 @@ mod tests {
     #[tokio::test]
     async fn retention_follows_only_a_verified_backup_and_spares_it_under_any_clock() {
         let fleet = crate::testing::fleet(1);
-        let site =
-            Site { env: fleet.env.clone(), plane: fleet.plane("n1").await, local: None, keyring: Default::default() };
+        let site = Site {
+            env: fleet.env.clone(),
+            fleet_store: fleet.join("n1").await,
+            local: None,
+            keyring: Default::default(),
+        };
         let schedule =
             Schedule { path: fleet.dir.path().join("backups"), every: Duration::ZERO, keep: 1, misplaced: None };
         let names = || {

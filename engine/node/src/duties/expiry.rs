@@ -1,17 +1,16 @@
 //! Drops the dead letters that have outlived their retention. `docs/internals/delivery.md` has the reasons.
 //!
-//! Uses the slots `inbox` and `ledger`. Tests: `inbox/tests/expiry.rs`.
+//! Uses the slots `inbox` and `ledger`. Tests: `engine/node/src/tests/inbox/expiry.rs`.
 
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::record::outcome::End;
-use engine::election;
+use crewlet_agents::inbox::remove_journal;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::slots::inbox::Overdue;
 use engine::env::Env;
-use engine::slots::inbox::Overdue;
-
-use crate::inbox::remove_journal;
-use crate::plane::{Plane, on};
+use engine::failover;
+use nodeproto::record::outcome::End;
 
 /// How long a dead letter waits for an operator.
 const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -20,11 +19,11 @@ const KEPT_FOR: Duration = Duration::from_secs(30 * 24 * 3600);
 const FAILURES_IN_A_ROW: usize = 20;
 
 /// One pass over the dead letters. After an error, call it again.
-pub(crate) async fn run(env: &Env, plane: &Plane) -> Result<(), Error> {
+pub(crate) async fn run(env: &Env, fleet_store: &FleetStore) -> Result<(), Error> {
     let mut result = Ok(());
     let mut failures = 0;
-    for letter in on!(plane, store => store.inbox().dead_overdue(KEPT_FOR).await)? {
-        match Box::pin(expire(env, plane, &letter)).await {
+    for letter in fleet_store.inbox().dead_overdue(KEPT_FOR).await? {
+        match Box::pin(expire(env, fleet_store, &letter)).await {
             Ok(()) => failures = 0,
             Err(error) if failures == FAILURES_IN_A_ROW => return Err(error),
             Err(error) => (result, failures) = (Err(error), failures + 1),
@@ -34,13 +33,13 @@ pub(crate) async fn run(env: &Env, plane: &Plane) -> Result<(), Error> {
 }
 
 /// Drops a dead letter as an operator does, unless its id is in use again.
-async fn expire(env: &Env, plane: &Plane, overdue: &Overdue) -> Result<(), Error> {
+async fn expire(env: &Env, fleet_store: &FleetStore, overdue: &Overdue) -> Result<(), Error> {
     let seat = &*overdue.seat;
     let id = &*overdue.id;
-    let dead = on!(plane, store => store.inbox().dead_letter(seat, id).await)?;
+    let dead = fleet_store.inbox().dead_letter(seat, id).await?;
     let Some(dead) = dead.filter(|dead| dead.revision == overdue.revision) else { return Ok(()) };
     // The outcome `dropped` would keep a replay, or a new delivery with this id, from its turn.
-    if on!(plane, store => election::by_quorum(store.inbox().delivery(seat, id)).await)?.is_some() {
+    if failover::by_quorum(fleet_store.inbox().delivery(seat, id)).await?.is_some() {
         return Ok(());
     }
     let turn = dead.record.turn.clone();
@@ -50,11 +49,11 @@ async fn expire(env: &Env, plane: &Plane, overdue: &Overdue) -> Result<(), Error
     outcome.at = env.wall();
     outcome.set_error(&format!("it expired after {} days as a dead letter: {error}", KEPT_FOR.as_secs() / 86_400));
     // The dead letter goes last, so that the next pass finishes an interrupted one.
-    on!(plane, store => store.ledger().conclude(seat, id, &outcome).await)?;
+    fleet_store.outcomes().conclude(seat, id, &outcome).await?;
     if let Some(turn) = turn {
-        remove_journal(plane, seat, &turn).await?;
+        remove_journal(fleet_store, seat, &turn).await?;
     }
-    if on!(plane, store => store.inbox().delete_overdue(overdue).await)? {
+    if fleet_store.inbox().delete_overdue(overdue).await? {
         tracing::warn!(seat, id, error, "dead_letter_expired");
     }
     Ok(())

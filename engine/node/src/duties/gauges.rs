@@ -1,7 +1,7 @@
 //! The gauges of the whole fleet. The holder of one duty reads them in the background, so a scrape reads memory only.
 //!
 //! Each topic has its own loop, and a slow one hides no other. `docs/internals/node.md` has the reasons. Uses
-//! [`crate::plane`] and [`crate::observe::metrics`]. Tests: `gauges/tests.rs`, `seats/tests/rest.rs`, `engine/node/tests/node/gauges.rs`.
+//! [`crewlet_state::fleet_store`] and [`crewlet_state::observe::metrics`]. Tests: `gauges/tests.rs`, `engine/node/src/tests/seats/rest.rs`, `engine/node/tests/node/gauges.rs`.
 
 mod duty;
 mod members;
@@ -15,14 +15,13 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crewlet_state::applied::Applied;
 use engine::env::Instant;
 use tokio::sync::watch;
 
 pub(crate) use self::duty::run;
 use self::readings::Readings;
 use super::Parts;
-use crate::plane::on;
-use crate::runtime::Applied;
 
 /// The longest time between two readings of a topic. With short leases, a round is a third of their TTL.
 const ROUND_EVERY: Duration = Duration::from_secs(15);
@@ -44,7 +43,7 @@ async fn export(parts: &Parts) {
 
 impl Parts {
     fn round(&self) -> Duration {
-        ROUND_EVERY.min(on!(&self.plane, store => store.lease_ttl()) / 3)
+        ROUND_EVERY.min(self.fleet_store.lease_ttl() / 3)
     }
 
     /// Waits for the round after the one that `began` then.
@@ -52,7 +51,7 @@ impl Parts {
         let round = self.round();
         // After a slow reading the brokers get a pause too.
         let wait = (began + round).since(self.env.now()).max(round / 4);
-        self.env.sleep(self.plane.bursts().align(wait)).await;
+        self.env.sleep(self.fleet_store.bursts().align(wait)).await;
     }
 
     /// Whether a peer has applied a newer company than this node.

@@ -1,7 +1,7 @@
 //! Webhooks: stored as they come, and verified by one node of the fleet, which puts them into the inbox of their seat.
 //!
-//! A draining node stores them, too. The node that verifies holds the lease `worker:ingress`. Uses `crate::inbox`.
-//! Tests: `inbox/tests.rs`, `inbox/tests/webhooks.rs`.
+//! A draining node stores them, too. The node that verifies holds the lease `worker:ingress`. Uses `crewlet_agents::inbox`.
+//! Tests: `engine/node/src/tests/inbox.rs`, `engine/node/src/tests/inbox/webhooks.rs`.
 
 mod ids;
 mod retries;
@@ -12,32 +12,32 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::Error;
-use coordproto::posture::gate::Work;
-use coordproto::record::conversation::ConversationKey;
-use coordproto::record::delivery::dropped::Tally;
-use coordproto::record::delivery::{Delivery, Hook};
+use crewlet_agents::inbox::intake::body::WebhookBody;
+use crewlet_agents::inbox::intake::proof::recipient;
+use crewlet_agents::inbox::intake::thread::{self, ThreadEvent};
+use crewlet_agents::inbox::intake::{conversation, filter};
+use crewlet_agents::inbox::signature::hex;
+use crewlet_agents::inbox::{ASK_AFTER, HOOKS, InboxWaker, SkipLog, listen};
+use crewlet_state::applied::Applied;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::fleet_store::ask::{Topic, json};
+use crewlet_state::observe::metrics::node::WEBHOOKS_REFUSED;
+use crewlet_state::support::race::unless;
 use engine::backoff::Backoff;
-use engine::election;
 use engine::env::Env;
+use engine::failover;
 use engine::slots::table::Row;
 use futures_util::future::{join, join_all, try_join_all};
+use nodeproto::api::payload::{SkipReason, TriggerSkipped};
+use nodeproto::posture::gate::Work;
+use nodeproto::record::conversation::ConversationKey;
+use nodeproto::record::delivery::dropped::Tally;
+use nodeproto::record::delivery::{Delivery, Hook};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
 use self::retries::Judged;
-use super::{Duty, Parts, is_current};
-use crate::api::payload::{SkipReason, TriggerSkipped};
-use crate::inbox::intake::body::Body;
-use crate::inbox::intake::proof::recipient;
-use crate::inbox::intake::thread::{self, ThreadEvent};
-use crate::inbox::intake::{conversation, filter};
-use crate::inbox::signature::hex;
-use crate::inbox::{ASK_AFTER, HOOKS, Skips, Wake, listen};
-use crate::observe::metrics::node::WEBHOOKS_REFUSED;
-use crate::plane::ask::{Topic, json};
-use crate::plane::{Plane, on};
-use crate::runtime::Applied;
-use crate::support::race::unless;
+use super::{Duty, Parts};
 
 /// The work of the node that verifies.
 const DUTY: Duty = Duty { lease: "worker:ingress", ttl: Duration::from_secs(30), kind: Work::Delivery };
@@ -84,18 +84,18 @@ pub async fn run(parts: &Parts) {
 }
 
 /// Asks the node that verifies what it has dropped. `None` is unknown.
-pub(crate) async fn dropped(env: &Env, plane: &Plane) -> Option<Tally> {
-    Topic(env, plane.broadcast(), DROPPED).ask_one(Bytes::new(), Duration::from_secs(1)).await
+pub(crate) async fn dropped(env: &Env, fleet_store: &FleetStore) -> Option<Tally> {
+    Topic(env, fleet_store.broadcast(), DROPPED).ask_one(Bytes::new(), Duration::from_secs(1)).await
 }
 
 /// Handles the oldest webhooks first. It never ends.
 async fn verify(parts: &Parts) {
-    let Parts { env, plane, runtime, .. } = parts;
-    let wake = Wake::default();
+    let Parts { env, fleet_store, runtime, .. } = parts;
+    let wake = InboxWaker::default();
     let mut retry = Backoff::default();
     let mut company = runtime.watch();
     let tally = &Mutex::new(Tally::new(env.wall()));
-    let answer = Topic(env, plane.broadcast(), DROPPED).serve(
+    let answer = Topic(env, fleet_store.broadcast(), DROPPED).serve(
         |_| std::future::ready(Some(json(&*tally.lock()))),
         |unknown| tracing::debug!(%unknown, "integration_message_lost"),
     );
@@ -103,7 +103,7 @@ async fn verify(parts: &Parts) {
         // All webhooks up to the revision `read` are handled, or are kept for the next company.
         let mut read = 0;
         let mut again_at = env.now() + ASK_AFTER.0;
-        let mut reconnects = plane.broadcast().reconnects();
+        let mut reconnects = fleet_store.broadcast().reconnects();
         loop {
             if matches!(company.has_changed(), Ok(true)) || env.now() >= again_at {
                 company.mark_unchanged();
@@ -126,12 +126,12 @@ async fn verify(parts: &Parts) {
             }
         }
     };
-    unless(join(listen(env, plane, HOOKS, &wake), answer), work).await;
+    unless(join(listen(env, fleet_store, HOOKS, &wake), answer), work).await;
 }
 
 /// Handles the oldest webhooks after a revision. Returns the revision of the last one. `None`: the queue is empty.
 async fn pass(parts: &Parts, tally: &Mutex<Tally>, after: u64) -> Result<Option<u64>, Error> {
-    let hooks = on!(&parts.plane, store => store.inbox().hooks(after, HOOKS_MAX).await)?;
+    let hooks = parts.fleet_store.inbox().hooks(after, HOOKS_MAX).await?;
     let Some(applied) = parts.runtime.current() else { return Ok(None) };
     for rows in hooks.chunks(HOOKS_TOGETHER) {
         handle(parts, tally, &applied, rows).await?;
@@ -143,8 +143,8 @@ async fn pass(parts: &Parts, tally: &Mutex<Tally>, after: u64) -> Result<Option<
 ///
 /// Each step sends its requests together, in the order of the webhooks. After a lost request, a later webhook may come first.
 async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[Row<Hook>]) -> Result<(), Error> {
-    let Parts { env, plane, local, .. } = parts;
-    let now = plane.time(env);
+    let Parts { env, fleet_store, local, .. } = parts;
+    let now = fleet_store.time(env);
     let mut done = Vec::new();
     let mut verified = Vec::new();
     let mut refused = Vec::new();
@@ -156,7 +156,7 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
     }
     if !refused.is_empty() {
         // A newer company may have another secret, also before this node hears of it.
-        match is_current(plane, applied).await {
+        match fleet_store.is_current(applied).await {
             Ok(true) => done.extend(refused.into_iter().map(|(row, why)| {
                 let integration = &row.record.integration;
                 let is_known = applied.company.integrations.contains_key(integration);
@@ -171,9 +171,9 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
             Err(unknown) => tracing::warn!(%unknown, "webhooks_not_verified"),
         }
     }
-    election::wait(env, threads::follow_and_filter(plane, &mut verified)).await?;
-    election::wait(env, ids::keep_apart(plane, &mut verified)).await;
-    let judged = election::wait(env, retries::judge(plane, &verified, now)).await;
+    failover::wait(env, threads::follow_and_filter(fleet_store, &mut verified)).await?;
+    failover::wait(env, ids::keep_apart(fleet_store, &mut verified)).await;
+    let judged = failover::wait(env, retries::judge(fleet_store, &verified, now)).await;
     let delivered = verified.into_iter().zip(judged).map(|(one, Judged { is_first, unnoted })| async move {
         let row = one.row;
         let seat = one.seat;
@@ -185,7 +185,7 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
                 filtered = one.filtered;
                 Some(SkipReason::Filtered)
             }
-            Some(true) => (valid(hook, deliver(plane, one).await)? == Some(false)).then_some(SkipReason::Waiting),
+            Some(true) => (valid(hook, deliver(fleet_store, one).await)? == Some(false)).then_some(SkipReason::Waiting),
             Some(false) => {
                 tracing::debug!(integration = hook.integration, sender_id = hook.sender_id, "webhook_repeated");
                 Some(SkipReason::Repeated)
@@ -213,8 +213,8 @@ async fn handle(parts: &Parts, tally: &Mutex<Tally>, applied: &Applied, rows: &[
             Err(error) => result = Err(error),
         }
     }
-    try_join_all(done.iter().map(|row| async move { on!(plane, store => store.inbox().remove(row).await) })).await?;
-    Skips::new(env, plane, local).record(skips).await;
+    try_join_all(done.iter().map(|row| async move { fleet_store.inbox().remove(row).await })).await?;
+    SkipLog::new(env, fleet_store, local).record(skips).await;
     result
 }
 
@@ -236,7 +236,7 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Hook>) -> Result<Verified<'a>, S
         Some(digits) => Cow::Owned(base64_simd::STANDARD.decode_to_vec(digits).map_err(|_| "its body is damaged")?),
         None => Cow::Borrowed(row.record.body.as_bytes()),
     };
-    let body = Body::read(&sent).map_err(|bad| bad.to_string())?;
+    let body = WebhookBody::read(&sent).map_err(|bad| bad.to_string())?;
     let seat = recipient(applied, &row.record, &body)?;
     let text = body.text(&row.record).map_err(|bad| bad.to_string())?.into_owned();
     let thread = thread::of(&applied.company, &row.record, &text);
@@ -254,7 +254,7 @@ fn check<'a>(applied: &'a Applied, row: &'a Row<Hook>) -> Result<Verified<'a>, S
 }
 
 /// Puts a verified webhook into the inbox of its seat.
-async fn deliver(plane: &Plane, webhook: Verified<'_>) -> Result<bool, Error> {
+async fn deliver(fleet_store: &FleetStore, webhook: Verified<'_>) -> Result<bool, Error> {
     let Verified { row, seat, text, conversation, delivery_id, .. } = webhook;
     let hook = &row.record;
     let text = match &hook.event {
@@ -262,7 +262,7 @@ async fn deliver(plane: &Plane, webhook: Verified<'_>) -> Result<bool, Error> {
         None => text,
     };
     let delivery = Delivery { id: delivery_id, from: sender(hook), text, at: hook.at };
-    crate::mail::post::send(plane, seat, conversation.as_ref(), &delivery).await
+    crewlet_state::mail::post::send(fleet_store, seat, conversation.as_ref(), &delivery).await
 }
 
 fn sender(hook: &Hook) -> String {

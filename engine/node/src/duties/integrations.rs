@@ -19,14 +19,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::Unknown;
-use coordproto::record::registration::{Finding, Registration};
+use crewlet_state::fleet_store::FleetStore;
 use engine::slots::table::Row;
 use futures_util::future::BoxFuture;
+use nodeproto::record::registration::{Finding, Registration};
 
 use self::hooks::Hooks;
 use self::wanted::Wanted;
 use super::Parts;
-use crate::plane::{Plane, on};
 
 /// The broadcast subject that tells the loop of a request, or of a free duty.
 const SUBJECT: &str = "integrations";
@@ -56,13 +56,13 @@ pub(crate) async fn run(parts: &Parts) {
 }
 
 /// Every record, by name.
-async fn list(plane: &Plane) -> Result<Vec<Row<Registration>>, Unknown> {
-    on!(plane, store => Box::pin(store.integrations().registrations().list()).await)
+async fn list(fleet_store: &FleetStore) -> Result<Vec<Row<Registration>>, Unknown> {
+    Box::pin(fleet_store.registrations().list()).await
 }
 
 /// Wakes the loop on every node.
-async fn announce(plane: &Plane) {
-    if let Err(unknown) = plane.broadcast().send(SUBJECT, Bytes::new()).await {
+async fn announce(fleet_store: &FleetStore) {
+    if let Err(unknown) = fleet_store.broadcast().send(SUBJECT, Bytes::new()).await {
         tracing::debug!(%unknown, "integration_message_lost");
     }
 }

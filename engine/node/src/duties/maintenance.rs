@@ -2,26 +2,22 @@
 //! conversations above their limit, and the inboxes of seats that left the company.
 //!
 //! Only a node that has applied the current company knows which seats have left. Uses the slots `channels`,
-//! `mailboxes` and `inbox`. Tests: `inbox/tests.rs` and `inbox/tests/retirement.rs`.
+//! `mailboxes` and `inbox`. Tests: `engine/node/src/tests/inbox.rs` and `engine/node/src/tests/inbox/retirement.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::clock::FAR;
-use coordproto::posture::gate::Work;
-use coordproto::presence::is_transient;
-use coordproto::record::chain::MessageId;
+use coordproto::record::hints::is_transient;
 use coordproto::record::mailbox::Mailbox;
-use engine::env::{Env, Instant};
-use engine::slots::channels::AgedChannel;
+use crewlet_state::mail::channels;
+use engine::env::Instant;
 use engine::slots::table::Row;
-use jiff::{SignedDuration, Timestamp};
+use jiff::SignedDuration;
+use nodeproto::posture::gate::Work;
 
-use super::{Duty, Parts, expiry, is_current};
-use crate::mail::channels;
-use crate::plane::{Plane, on};
-use crate::runtime::Runtime;
+use super::{Duty, Parts, expiry};
 
 /// The work of the node that deletes.
 const DUTY: Duty = Duty { lease: "worker:maintenance", ttl: Duration::from_secs(45 * 60), kind: Work::OtherDuty };
@@ -46,27 +42,29 @@ const CONVERSATIONS_MAX: u64 = 200_000;
 /// Deletes what is left over while no other node does.
 pub(crate) async fn run(parts: &Parts) {
     let ticks = || async {
-        let Parts { env, plane, .. } = parts;
+        let Parts { env, fleet_store, .. } = parts;
         let mut due = env.now();
         // Ages compare the clocks of this node and of the leaders.
-        while !plane.offsets(env).exceed(FAR) {
+        while !fleet_store.offsets(env).exceed(FAR) {
             tick(parts).await;
             expire_if_due(parts, &mut due).await;
             env.sleep(TICK).await;
         }
     };
-    let is_transient = on!(&parts.plane, store => is_transient(store.node()));
+    let is_transient = is_transient(parts.fleet_store.node());
     Duty { ttl: if is_transient { TRANSIENT_TTL } else { DUTY.ttl }, ..DUTY }.take(parts, ticks).await;
 }
 
 /// One pass over everything. The next pass repeats what failed.
 pub(crate) async fn tick(parts: &Parts) {
-    let Parts { env, plane, runtime, .. } = parts;
-    on!(plane, store => store.sweep_markers().await);
-    if let Err(error) = Box::pin(asks(env, plane, runtime, CHANNEL_IDLE, CHANNEL_KEPT)).await {
+    let Parts { env, fleet_store, runtime, .. } = parts;
+    fleet_store.sweep_markers().await;
+    if let Err(error) =
+        Box::pin(channels::upkeep::maintain(env, fleet_store, runtime, CHANNEL_IDLE, CHANNEL_KEPT)).await
+    {
         tracing::warn!(%error, "channels_not_maintained");
     }
-    match on!(plane, store => store.histories().trim(CONVERSATIONS_MAX).await) {
+    match fleet_store.histories().trim(CONVERSATIONS_MAX).await {
         Ok(0) => {}
         Ok(deleted) => tracing::warn!(deleted, limit = CONVERSATIONS_MAX, "conversations_above_limit"),
         Err(error) => tracing::warn!(%error, "conversations_not_maintained"),
@@ -79,91 +77,52 @@ pub(crate) async fn tick(parts: &Parts) {
 /// Drops old dead letters, and sets the time of the next pass. After a failure, the next tick tries again.
 pub(crate) async fn expire_if_due(parts: &Parts, due: &mut Instant) {
     let env = &parts.env;
-    let plane = &parts.plane;
+    let fleet_store = &parts.fleet_store;
     if env.now() < *due {
         return;
     }
-    match Box::pin(expiry::run(env, plane)).await {
+    match Box::pin(expiry::run(env, fleet_store)).await {
         Ok(()) => *due = env.now() + EXPIRE_EVERY,
         Err(error) => tracing::warn!(%error, "dead_letters_not_maintained"),
     }
 }
 
-/// Maintains the channels, and ends the asks that no seat will answer.
-pub(crate) async fn asks(
-    env: &Env,
-    plane: &Plane,
-    runtime: &Runtime,
-    idle: Duration,
-    kept: Duration,
-) -> Result<(), Error> {
-    let all = channels(plane, env.wall(), idle, kept).await?;
-    let current = match runtime.current().filter(|_| !all.is_empty()) {
-        Some(applied) => is_current(plane, &applied).await?.then_some(applied),
-        None => None,
-    };
-    channels::repair(env, plane, &all, current.as_ref().map(|applied| &applied.company), (idle, kept)).await
-}
-
-/// Closes the channels that were unchanged for the time `idle`, except those of asks: their asker must be told.
-/// Deletes those that have been closed for the time `kept`. Returns the stalled channels as it found them.
-pub(crate) async fn channels(
-    plane: &Plane,
-    now: Timestamp,
-    idle: Duration,
-    kept: Duration,
-) -> Result<Vec<AgedChannel>, Error> {
-    let all = on!(plane, store => store.channels().idle(idle.min(channels::STALLED_AFTER)).await)?;
-    for AgedChannel { row: Row { record, revision }, .. } in all.iter().filter(|channel| channel.unchanged_for >= idle)
-    {
-        if let Some(closed) = record.closed(now).filter(|_| MessageId::parse(&record.id).is_none()) {
-            // A conflict means that it was used since the listing.
-            let _changed = on!(plane, store => store.channels().update(&closed, *revision).await)?;
-        }
-    }
-    let deleted = on!(plane, store => store.channels().purge(kept).await)?;
-    if deleted > 0 {
-        tracing::info!(deleted, "channels_deleted");
-    }
-    Ok(all)
-}
-
 /// Notes since when a seat is missing, and deletes its inbox later.
 async fn inboxes(parts: &Parts) -> Result<(), Error> {
     let env = &parts.env;
-    let plane = &parts.plane;
+    let fleet_store = &parts.fleet_store;
     let Some(applied) = parts.runtime.current() else { return Ok(()) };
-    if !is_current(plane, &applied).await? {
+    if !fleet_store.is_current(&applied).await? {
         tracing::info!(epoch = applied.epoch, "inboxes_wait_for_the_current_company");
         return Ok(());
     }
     let roles = &applied.company.roles;
     let now = env.wall();
-    let known = on!(plane, store => store.mailboxes().list_by_quorum().await)?;
+    let known = fleet_store.mailboxes().list_by_quorum().await?;
     let noted: BTreeSet<&str> = known.iter().map(|row| &*row.record.handle).collect();
-    let used = on!(plane, store => store.inbox().seats_known().await)?;
+    let used = fleet_store.inbox().seats_known().await?;
     for seat in used.iter().filter(|seat| !roles.contains_key(*seat) && !noted.contains(seat.as_str())) {
         tracing::info!(seat, "seat_left_the_company");
-        let _created = on!(plane, store => store.mailboxes().create(&Mailbox::new(seat).absent(now)).await)?;
+        let _created = fleet_store.mailboxes().create(&Mailbox::new(seat).absent(now)).await?;
     }
     for Row { record, revision } in known {
         let seat = &*record.handle;
         if roles.contains_key(seat) {
-            let _changed = on!(plane, store => store.mailboxes().delete(seat, revision).await)?;
+            let _changed = fleet_store.mailboxes().delete(seat, revision).await?;
         } else if record.retiring_since.is_some() {
             // Two passes found the seat missing. It may have come back since, which a cut-off leader would not know.
-            let target = on!(plane, store => store.config().target_by_quorum().await)?;
+            let target = fleet_store.config().target_by_quorum().await?;
             if target.is_none_or(|target| target.epoch != applied.epoch) {
                 return Ok(());
             }
-            let deleted = on!(plane, store => store.inbox().clear(seat).await)?;
+            let deleted = fleet_store.inbox().clear(seat).await?;
             tracing::warn!(seat, deleted, "inbox_deleted");
-            let _changed = on!(plane, store => store.mailboxes().delete(seat, revision).await)?;
+            let _changed = fleet_store.mailboxes().delete(seat, revision).await?;
         } else {
             let is_due = record.absent_since.is_some_and(|since| since.duration_until(now) >= SEAT_GONE);
             let next = if is_due { record.retiring(now) } else { record.absent(now) };
             if next != record {
-                let _changed = on!(plane, store => store.mailboxes().update(&next, revision).await)?;
+                let _changed = fleet_store.mailboxes().update(&next, revision).await?;
             }
         }
     }

@@ -1,6 +1,6 @@
 //! Work that one node does for the whole fleet. A new duty is one module here, and its row in `ALL`.
 //!
-//! `maintenance.rs` is an example. Uses `crate::plane::duty`. Tests: named in each module.
+//! `maintenance.rs` is an example. Uses `crewlet_state::fleet_store::duty`. Tests: named in each module.
 
 pub(crate) mod backups;
 pub(crate) mod expiry;
@@ -12,15 +12,13 @@ mod parts;
 pub(crate) mod runs;
 pub(crate) mod schedule;
 
+use crewlet_state::support::race::unless;
 use engine::tasks;
 use futures_util::future::{BoxFuture, join_all};
 use tokio::sync::watch;
 
 use self::parts::Duty;
 pub use self::parts::Parts;
-use crate::plane::Plane;
-use crate::runtime::Applied;
-use crate::support::race::unless;
 
 /// Every duty: the nodes that compete for it, when they begin, and its function.
 const ALL: &[(On, After, Run)] = &[
@@ -76,9 +74,4 @@ pub(crate) async fn run(parts: Parts, roles: &[String], has_api: bool, present: 
     };
     let running: Vec<_> = own.map(start).map(tasks::Task::join).collect();
     join_all(running).await;
-}
-
-/// Whether the fleet has no newer company than this one. A quorum confirms that, because its callers delete.
-pub(crate) async fn is_current(plane: &Plane, applied: &Applied) -> Result<bool, engine::Unknown> {
-    Ok(plane.confirmed_epoch().await? == Some(applied.epoch))
 }

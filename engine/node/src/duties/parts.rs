@@ -1,34 +1,34 @@
 //! What every duty works with, and the usual rule for taking one.
 //!
-//! Uses [`crate::plane::duty`]. Tests: those of the duties.
+//! Uses [`crewlet_state::fleet_store::duty`]. Tests: those of the duties.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::posture::Decision;
-use coordproto::posture::gate::{Admission, Work};
+use crewlet_cluster::backup::Site;
+use crewlet_state::applied::Runtime;
+use crewlet_state::database::Database;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::fleet_store::duty::{self, Rule};
+use crewlet_state::observe::faults::Faults;
+use crewlet_state::observe::metrics::Sources;
+use crewlet_state::seal::Keyring;
+use crewlet_state::support::race::unless;
 use engine::env::Env;
+use nodeproto::posture::Decision;
+use nodeproto::posture::gate::{Admission, Work};
 use tokio::sync::watch;
 
 use super::backups::Schedule;
-use crate::cluster::backup::Site;
 use crate::control::{Control, Dependencies};
-use crate::local::Local;
-use crate::observe::faults::Faults;
-use crate::observe::metrics::Sources;
-use crate::plane::duty::{self, Rule};
-use crate::plane::{Plane, on};
-use crate::runtime::Runtime;
-use crate::seal::Keyring;
-use crate::support::race::unless;
 
 /// The arguments of a duty.
 #[derive(Clone)]
 pub struct Parts {
     pub(crate) env: Env,
     pub(crate) node: String,
-    pub(crate) plane: Plane,
-    pub(crate) local: Local,
+    pub(crate) fleet_store: FleetStore,
+    pub(crate) local: Database,
     pub(crate) keyring: Keyring,
     /// Whether the fleet has members, and this node is not one of them. Such a node may not be scraped, and may never return.
     pub(crate) is_non_member: bool,
@@ -46,7 +46,7 @@ pub struct Parts {
 impl Parts {
     /// The parts of a control plane, and what stops them. No API shows their faults and sources yet.
     pub fn of(control: &Control) -> (Parts, watch::Sender<()>) {
-        let Dependencies { env, plane, local, keyring, runtime } = control.deps().clone();
+        let Dependencies { env, fleet_store, local, keyring, runtime } = control.deps().clone();
         let node = control.node().to_owned();
         let posture = control.watch();
         let control = control.clone();
@@ -61,7 +61,7 @@ impl Parts {
             faults: Faults::new(env.clone()),
             env,
             node,
-            plane,
+            fleet_store,
             local,
             keyring,
             is_non_member: false,
@@ -77,7 +77,7 @@ impl Parts {
 
     /// Competes for a duty until the node stops.
     pub(super) async fn take(&self, rule: impl Rule) {
-        on!(&self.plane, store => Box::pin(duty::take(&self.env, store, rule, self.stop.clone())).await);
+        Box::pin(duty::take(&self.env, &self.fleet_store, rule, self.stop.clone())).await;
     }
 
     /// Waits until the posture admits this work, or until it does not.
@@ -103,27 +103,33 @@ pub(super) struct Duty {
 impl Duty {
     /// Runs `work` whenever this node gets the lease, until the node stops. The end of `work` hands the duty over.
     pub(super) async fn take<F: Future<Output = ()>>(self, parts: &Parts, work: impl Fn() -> F) {
-        parts.take((self, parts, work)).await;
+        parts.take(UsualRule { duty: self, parts, work }).await;
     }
 }
 
-impl<W: Fn() -> F, F: Future<Output = ()>> Rule for (Duty, &Parts, W) {
+struct UsualRule<'a, W> {
+    duty: Duty,
+    parts: &'a Parts,
+    work: W,
+}
+
+impl<W: Fn() -> F, F: Future<Output = ()>> Rule for UsualRule<'_, W> {
     fn lease(&self) -> (&'static str, Duration) {
-        (self.0.lease, self.0.ttl)
+        (self.duty.lease, self.duty.ttl)
     }
 
     async fn wanted(&mut self) {
-        let (duty, parts, _) = self;
+        let UsualRule { duty, parts, .. } = self;
         parts.until_admitted(duty.kind, true).await;
     }
 
     async fn work(&mut self) {
-        let (duty, parts, work) = self;
+        let UsualRule { duty, parts, work } = self;
         unless(parts.until_admitted(duty.kind, false), Box::pin(work())).await;
     }
 
     async fn rest(&mut self) {
-        let (duty, Parts { env, plane, .. }, _) = self;
-        env.sleep(plane.bursts().align(duty.ttl / 2 + env.jitter(duty.ttl / 2))).await;
+        let UsualRule { duty, parts: Parts { env, fleet_store, .. }, .. } = self;
+        env.sleep(fleet_store.bursts().align(duty.ttl / 2 + env.jitter(duty.ttl / 2))).await;
     }
 }

@@ -1,19 +1,18 @@
 //! The history of the schedules' messages. The scheduler's duty moves, so a question gathers the rows of every live node.
 //!
 //! A client node's database ends with its process, so the data nodes keep a copy of its rows.
-//! Uses [`crate::local`] and the fleet's broadcast. Tests: in this file, and `engine/node/tests/node/together/roles.rs`.
+//! Uses [`crewlet_state::database`] and the fleet's broadcast. Tests: in this file, and `engine/node/tests/node/together/roles.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coordproto::presence::is_transient;
-use coordproto::runs::{Answer, COPIES_SUBJECT, Question, Run, SUBJECT};
+use coordproto::record::hints::is_transient;
+use crewlet_state::database::{Database, DatabaseError, ScheduledRun};
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::fleet_store::ask::{Topic, json};
 use engine::broadcast::Broadcast;
 use engine::env::Env;
-
-use crate::local::{Local, LocalError, ScheduledRun};
-use crate::plane::ask::{Topic, json};
-use crate::plane::{Plane, on};
+use nodeproto::runs::{Answer, COPIES_SUBJECT, Question, Run, SUBJECT};
 
 /// How long the other nodes may take to answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -42,7 +41,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     Fleet(#[from] engine::Error),
     #[error(transparent)]
-    Local(#[from] LocalError),
+    Database(#[from] DatabaseError),
 }
 
 /// The id of a schedule's message in its seat's inbox.
@@ -54,17 +53,17 @@ pub(crate) fn delivery_id(schedule: &str, due_at: jiff::Timestamp) -> String {
 /// that of a client node which never returns.
 pub(crate) async fn gather(
     env: &Env,
-    plane: &Plane,
-    local: &Local,
+    fleet_store: &FleetStore,
+    local: &Database,
     question: &Question,
     only: Option<&str>,
 ) -> Result<Gathered, Error> {
-    let own = on!(plane, store => store.node());
+    let own = fleet_store.node();
     let mut all = Gathered::default();
     let mut missing = BTreeSet::new();
     // A node tells its own history also while the store is away.
     if only != Some(own) {
-        let live = plane.nodes().await?;
+        let live = fleet_store.nodes().await?;
         if let Some(node) = only.filter(|node| !live.contains_key(*node)) {
             return Err(Error::NoSuchNode(node.to_owned()));
         }
@@ -75,7 +74,7 @@ pub(crate) async fn gather(
         all.nodes.insert(own.to_owned());
     }
     if !missing.is_empty() {
-        let asked = Topic(env, plane.broadcast(), SUBJECT).ask_all(json(question), ANSWER_WITHIN);
+        let asked = Topic(env, fleet_store.broadcast(), SUBJECT).ask_all(json(question), ANSWER_WITHIN);
         let mut answers = asked.await.map_err(engine::Error::from)?;
         while !missing.is_empty() {
             let Some(answer) = answers.next().await else { break };
@@ -99,7 +98,7 @@ pub(crate) async fn gather(
 }
 
 /// Answers the questions of other nodes. Every node does, because it may have had the role `workers` earlier.
-pub(crate) async fn answer(env: Env, broadcast: Broadcast, local: Local, node: String) {
+pub(crate) async fn answer(env: Env, broadcast: Broadcast, local: Database, node: String) {
     let local = &local;
     let node = &node;
     let answer = |question: bytes::Bytes| async move {
@@ -116,15 +115,15 @@ pub(crate) async fn answer(env: Env, broadcast: Broadcast, local: Local, node: S
 }
 
 /// Sends a row of this node to the data nodes.
-pub(super) async fn send_copy(plane: &Plane, row: ScheduledRun) {
-    let run = run_of(row, on!(plane, store => store.node()));
-    if let Err(error) = plane.broadcast().send(COPIES_SUBJECT, json(&run)).await {
+pub(super) async fn send_copy(fleet_store: &FleetStore, row: ScheduledRun) {
+    let run = run_of(row, fleet_store.node());
+    if let Err(error) = fleet_store.broadcast().send(COPIES_SUBJECT, json(&run)).await {
         tracing::warn!(fire = run.delivery, %error, "scheduled_run_not_recorded");
     }
 }
 
 /// Stores the rows that other nodes send. It runs on nodes with the role `data`.
-pub(crate) async fn keep_copies(env: Env, broadcast: Broadcast, local: Local, own: String) {
+pub(crate) async fn keep_copies(env: Env, broadcast: Broadcast, local: Database, own: String) {
     let mut copies = Topic(&env, &broadcast, COPIES_SUBJECT).listener().await;
     while let Some(copy) = copies.next().await {
         let Ok(Run { seat, schedule, delivery, due_at, fired_at, node, .. }) = serde_json::from_slice(&copy.payload)
@@ -140,7 +139,7 @@ pub(crate) async fn keep_copies(env: Env, broadcast: Broadcast, local: Local, ow
     }
 }
 
-async fn read(local: &Local, node: &str, question: &Question) -> Result<Vec<Run>, LocalError> {
+async fn read(local: &Database, node: &str, question: &Question) -> Result<Vec<Run>, DatabaseError> {
     Ok(local.select_runs(question.clone()).await?.into_iter().map(|row| run_of(row, node)).collect())
 }
 
@@ -158,8 +157,8 @@ fn run_of(ScheduledRun { id, schedule, seat, due_at, fired_at }: ScheduledRun, k
 
 #[cfg(test)]
 mod tests {
-    use engine::store::memory::Memory;
-    use engine::{Coordination, coordination, tasks};
+    use engine::store::memory::MemoryStore;
+    use engine::{coordination, tasks};
     use jiff::Timestamp;
     use serde_json::json;
 
@@ -168,18 +167,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn runs_of_all_live_nodes_are_merged_and_a_silent_node_makes_them_unknown() {
         let (env, dir) = (Env::seeded(1), tempfile::tempdir().unwrap());
-        let (memory, at) = (Memory::new(env.clone()), |second| Timestamp::from_second(second).unwrap());
+        let (memory, at) = (MemoryStore::new(env.clone()), |second| Timestamp::from_second(second).unwrap());
         let start = async |name: &str, runs: &[(&str, &str, i64)]| {
             let (node, lease_ttl) = (Some(name.to_owned()), Duration::from_secs(3600));
-            let options = coordination::Options { node, prefix: "t".to_owned(), replicas: 1, lease_ttl };
-            let store = Coordination::open(env.clone(), &kit::AnyStore::new(memory.clone()), options).await.unwrap();
-            let local = Local::open(&dir.path().join(name), env.clone()).await.unwrap();
+            let options = coordination::CoordinationOptions { node, prefix: "t".to_owned(), replicas: 1, lease_ttl };
+            let store = FleetStore::open(env.clone(), &memory.clone(), options).await.unwrap();
+            let local = Database::open(&dir.path().join(name), env.clone()).await.unwrap();
             for (seat, schedule, second) in runs {
                 let (id, seat, schedule) = (second.to_string(), (*seat).to_owned(), (*schedule).to_owned());
                 let run = ScheduledRun { id, schedule, seat, due_at: at(0), fired_at: at(*second) };
                 local.record_run(&run).await.unwrap();
             }
-            (store.announce(json!({"roles": ["workers"]})).await.unwrap(), Plane::Test(store), local)
+            (store.announce(json!({"roles": ["workers"]})).await.unwrap(), store, local)
         };
         let n1 = start("n1", &[("ada", "report", 1), ("bob", "report", 3)]).await;
         let n2 = start("n2", &[("ada", "report", 2), ("ada", "tidy", 4)]).await;
@@ -207,10 +206,10 @@ mod tests {
         assert_eq!(ask(None, &one).await.unwrap(), "n2@2 n1@1");
 
         // This client node answers no question, like one that was killed.
-        let id = coordproto::presence::transient_id("pool", 0);
+        let id = coordproto::record::hints::transient_id("pool", 0);
         let client = start(&id, &[("eve", "report", 5)]).await;
-        let _keeping = [(&n1, "n1"), (&n2, "n2")].map(|((_, plane, local), name)| {
-            tasks::spawn(keep_copies(env.clone(), plane.broadcast().clone(), local.clone(), name.to_owned()))
+        let _keeping = [(&n1, "n1"), (&n2, "n2")].map(|((_, fleet_store, local), name)| {
+            tasks::spawn(keep_copies(env.clone(), fleet_store.broadcast().clone(), local.clone(), name.to_owned()))
         });
         env.sleep(Duration::from_secs(1)).await;
         send_copy(&client.1, client.2.runs(1).await.unwrap().remove(0)).await;

@@ -3,30 +3,30 @@
 //! After downtime, the node sends only the latest message of each schedule. The node that sends holds the lease
 //! `worker:scheduler`, and claims each time in the slot `fires` first. A schedule ignores the times before the activation that
 //! added or changed it. The node records each message that it has stored.
-//! Tests: `inbox/tests.rs`, `control/tests/schedules.rs`.
+//! Tests: `engine/node/src/tests/inbox.rs`, `control/tests/schedules.rs`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::company::Times;
-use coordproto::posture::gate::Work;
-use coordproto::record::config::schedules::ScheduleStarts;
-use coordproto::record::delivery::Delivery;
 use coordproto::slot::LEDGER_RETENTION;
+use crewlet_state::applied::Applied;
+use crewlet_state::database::ScheduledRun;
+use crewlet_state::fleet_store::FleetStore;
 use engine::backoff::Backoff;
-use engine::slots::fires::Fire;
-use engine::{election, tasks};
+use engine::slots::fires::FireClaim;
+use engine::{failover, tasks};
 use jiff::tz::TimeZoneDatabase;
 use jiff::{SignedDuration, Timestamp};
+use nodeproto::company::Times;
+use nodeproto::posture::gate::Work;
+use nodeproto::record::delivery::Delivery;
+use nodeproto::record::schedules::ScheduleStarts;
 
 use super::{Duty, Parts};
 use crate::control::start_schedules;
 use crate::duties::runs::{delivery_id, send_copy};
-use crate::local::ScheduledRun;
-use crate::plane::{Plane, on};
-use crate::runtime::Applied;
 
 /// The work of the node that sends.
 const DUTY: Duty = Duty { lease: "worker:scheduler", ttl: Duration::from_secs(30), kind: Work::ScheduleTick };
@@ -52,10 +52,10 @@ async fn follow(parts: &Parts) {
     loop {
         let mut seen = HashSet::new();
         if let Some(applied) = parts.runtime.current() {
-            starts.read(&parts.plane, &applied).await;
+            starts.read(&parts.fleet_store, &applied).await;
             known.take_if(|table| !Arc::ptr_eq(&table.applied, &applied));
             let table = known.get_or_insert_with(|| Timetable::of(applied));
-            for due in table.due(starts.known.as_ref(), parts.plane.time(&parts.env)) {
+            for due in table.due(starts.known.as_ref(), parts.fleet_store.time(&parts.env)) {
                 let fire = format!("{}/{}@{}", due.seat, due.schedule, due.at);
                 if handled.contains(&fire) || send(parts, &due, &fire).await {
                     seen.insert(fire);
@@ -78,11 +78,11 @@ struct Starts {
 
 impl Starts {
     /// Asks the store once for each activation, and again after an unknown answer.
-    async fn read(&mut self, plane: &Plane, applied: &Applied) {
+    async fn read(&mut self, fleet_store: &FleetStore, applied: &Applied) {
         if self.of == Some(applied.activated_at) {
             return;
         }
-        *self = match start_schedules(plane, applied).await {
+        *self = match start_schedules(fleet_store, applied).await {
             Ok(known) => Starts { of: Some(applied.activated_at), known: Some(known) },
             Err(error) => {
                 tracing::warn!(%error, "schedule_starts_unknown");
@@ -138,13 +138,13 @@ impl Timetable {
 /// Sends a message, unless another node has claimed its time. Returns whether that time is settled.
 async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
     let env = parts.env.clone();
-    let plane = parts.plane.clone();
+    let fleet_store = parts.fleet_store.clone();
     let local = parts.local.clone();
-    let now = plane.time(&env);
-    let claim = async { on!(&plane, store => store.fires().claim_fire(fire, now).await) };
-    match election::wait(&env, claim).await {
-        Ok(Fire::Claimed) => {}
-        Ok(Fire::Taken) => return true,
+    let now = fleet_store.time(&env);
+    let claim = async { fleet_store.fires().claim_fire(fire, now).await };
+    match failover::wait(&env, claim).await {
+        Ok(FireClaim::Claimed) => {}
+        Ok(FireClaim::Taken) => return true,
         // If the claim was stored, the message is missing. That is better than work that is done twice.
         Err(error) => {
             tracing::warn!(fire, %error, "scheduled_message_waits");
@@ -164,14 +164,14 @@ async fn send(parts: &Parts, due: &Due<'_>, fire: &str) -> bool {
     tasks::detach(async move {
         let mut retry = Backoff::default();
         while env.now() < until {
-            match crate::mail::post::send(&plane, &seat, None, &delivery).await {
+            match crewlet_state::mail::post::send(&fleet_store, &seat, None, &delivery).await {
                 Ok(_) => {
                     let run = ScheduledRun { id: fire, schedule, seat, due_at, fired_at: env.wall() };
                     if let Err(error) = local.record_run(&run).await {
                         tracing::warn!(fire = run.id, %error, "scheduled_run_not_recorded");
                     }
                     if is_non_member {
-                        send_copy(&plane, run).await;
+                        send_copy(&fleet_store, run).await;
                     }
                     return;
                 }

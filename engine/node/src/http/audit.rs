@@ -1,6 +1,6 @@
 //! Records each request that changes the fleet or copies its data, with the id of its token.
 //!
-//! A new route that writes is recorded unless this file exempts it. Uses [`crate::cluster::custody`]. Tests: in this file, and
+//! A new route that writes is recorded unless this file exempts it. Uses [`crewlet_cluster::custody`]. Tests: in this file, and
 //! `engine/node/tests/node/access/audit.rs`.
 
 use std::collections::HashMap;
@@ -12,17 +12,17 @@ use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use coordproto::record::status::cut;
+use crewlet_cluster::backup::Site;
+use crewlet_cluster::custody::Events;
+use crewlet_state::database::OPERATOR_ACTION;
 use engine::env::Instant;
 use engine::tasks;
+use nodeproto::api::payload::{OperatorAction, Payload};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::auth::{self, Reader};
 use super::{Api, ApiError};
-use crate::api::payload::{OperatorAction, Payload};
-use crate::cluster::backup::Site;
-use crate::cluster::custody::Events;
-use crate::local::OPERATOR_ACTION;
 
 /// The work of clients, and a plan, which changes nothing.
 const EXEMPT: &[&str] = &[
@@ -120,8 +120,8 @@ pub(super) async fn record(State(audit): State<Audit>, request: Request, next: N
 
 /// `None` while the node has no store.
 fn events(api: &Api) -> Option<Events> {
-    let Site { env, plane, local, keyring } = api.service(|services| Some(services.site.clone()))?;
-    Some(Events { env, node: api.0.node.clone(), plane, local: local?, keyring })
+    let Site { env, fleet_store, local, keyring } = api.service(|services| Some(services.site.clone()))?;
+    Some(Events { env, node: api.0.node.clone(), fleet_store, local: local?, keyring })
 }
 
 /// An action that is recorded when this is dropped: also after a timeout, a panic, or a client that hung up.

@@ -13,14 +13,14 @@ use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use coordproto::wait::Wait;
+use nodeproto::wait::Wait;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use super::Api;
 use super::server::Peer;
-use crate::api::error::ApiError;
+use crate::api_error::ApiError;
 
 /// The headers that a proxy adds to a request.
 const PROXY_HEADERS: [&str; 4] = ["forwarded", "via", "x-forwarded-for", "x-real-ip"];

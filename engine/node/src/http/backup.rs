@@ -1,6 +1,6 @@
 //! The steps of a backup and of a restore, and the refusal of other writes while a restore is unfinished.
 //!
-//! These routes work as soon as the node has its store, also while it waits for a restore. Uses [`crate::cluster::backup`]. Tests:
+//! These routes work as soon as the node has its store, also while it waits for a restore. Uses [`crewlet_cluster::backup`]. Tests:
 //! `engine/node/tests/node/backup.rs`.
 
 use std::collections::BTreeSet;
@@ -13,15 +13,16 @@ use axum::http::header::AUTHORIZATION;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use coordproto::answer;
-use coordproto::backup::{Cursor, Keys, Manifest, Restored};
+use coordproto::listing::PageCursor;
+use crewlet_cluster::backup::transfer::Steps;
+use crewlet_cluster::backup::{Error, Site, gate, last};
+use nodeproto::backup::{Keys, Manifest, Restored};
 
 use super::Api;
 use super::auth::{Copier, Operator};
 use super::description::Raw;
 use super::extract::JsonBody;
-use crate::api::error::ApiError;
-use crate::cluster::backup::transfer::Steps;
-use crate::cluster::backup::{Error, Site, gate, last};
+use crate::api_error::ApiError;
 
 /// The routes that write the fleet's data begin with these. A webhook needs a company, so it is refused anyway.
 const WRITES: [&str; 5] = ["/config", "/secrets", "/rekey", "/seats", "/dead-letters"];
@@ -43,7 +44,7 @@ impl From<Error> for ApiError {
             Error::Invalid(_) | Error::Store(answer::Error::BadArgument(_)) => {
                 new(StatusCode::BAD_REQUEST, "bad_argument")
             }
-            Error::Local(error) => error.into(),
+            Error::Database(error) => error.into(),
             Error::Seal(_) | Error::Io { .. } | Error::Occupied(_) | Error::Partial(_) | Error::Damaged { .. } => {
                 new(StatusCode::INTERNAL_SERVER_ERROR, "internal_error")
             }
@@ -76,7 +77,7 @@ pub(super) async fn page(
     _: Copier,
     State(api): State<Api>,
     Path(part): Path<String>,
-    Query(cursor): Query<Cursor>,
+    Query(cursor): Query<PageCursor>,
 ) -> Result<Vec<u8>, ApiError> {
     let (page, frames) = api.site()?.try_page(&part, cursor).await?;
     let line = serde_json::to_vec(&page).expect("it has a JSON form");
@@ -114,7 +115,7 @@ pub(super) async fn record(
     JsonBody(manifest): JsonBody<Manifest>,
 ) -> Result<StatusCode, ApiError> {
     let site = api.site()?;
-    last::record(&site.env, &site.plane, &manifest).await?;
+    last::record(&site.env, &site.fleet_store, &manifest).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -170,7 +171,7 @@ pub(super) async fn finish(
     let site = api.site()?;
     let restored = site.try_finish(run).await?;
     // Without the message, each node finds the pointer with its next poll.
-    let _polled = site.plane.broadcast().send(crate::control::ACTIVATED, Bytes::new()).await;
+    let _polled = site.fleet_store.broadcast().send(crate::control::ACTIVATED, Bytes::new()).await;
     Ok(Json(restored))
 }
 
@@ -188,8 +189,8 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     let writes = writes && request.headers().contains_key(AUTHORIZATION);
     let is_new = writes && api.control().is_some_and(|control| control.deps().runtime.current().is_none());
     let site = api.service(|services| is_new.then(|| services.site.clone()));
-    let Some(Site { plane, .. }) = site else { return next.run(request).await };
-    let admitted = match gate::admit(&plane).await {
+    let Some(Site { fleet_store, .. }) = site else { return next.run(request).await };
+    let admitted = match gate::admit(&fleet_store).await {
         Ok(admitted) => admitted,
         // A sender repeats its request only after this status.
         Err(error @ Error::Unfinished(_)) => {
@@ -204,7 +205,7 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     if is_grant || !response.status().is_success() {
         return response;
     }
-    match admitted.stands(&plane).await {
+    match admitted.stands(&fleet_store).await {
         Ok(true) => response,
         Ok(false) => ApiError::unavailable("a restore began during this write, and may replace it").into_response(),
         Err(unknown) => ApiError::unavailable(unknown).into_response(),

@@ -7,7 +7,9 @@ use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
-use coordproto::record::charge::{Receipt, Spent};
+use coordproto::record::charge::{ChargeReceipt, Spent};
+use nodeproto::api::budgets::{BudgetRefusal, ChargeBudget};
+use nodeproto::api::error::Undecided;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -16,8 +18,6 @@ use super::doubt::{Failure, bounded};
 use super::extract::JsonBody;
 use super::services::Clients;
 use super::{Api, ApiError};
-use crate::api::budgets::{BudgetRefusal, ChargeBudget};
-use crate::api::error::Undecided;
 use crate::http::services::charges::BudgetError;
 
 /// Whose counters to read.
@@ -84,7 +84,7 @@ pub(super) async fn charge(
     Clients { charges, .. }: Clients,
     JsonBody(ChargeBudget { tokens, seat, id }): JsonBody<ChargeBudget>,
 ) -> Result<Response, Failure> {
-    let Receipt { refused_by, spent, .. } =
+    let ChargeReceipt { refused_by, spent, .. } =
         bounded(&api, true, Box::pin(charges.charge(seat, tokens.get(), id))).await?;
     let Some(refused_by) = refused_by else { return Ok(Json(spent).into_response()) };
     let scope = refused_by.seat.as_ref().map_or_else(|| "the company".to_owned(), |seat| format!("the seat {seat}"));

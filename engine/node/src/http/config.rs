@@ -12,21 +12,22 @@ use axum::extract::{Path, Query};
 use axum::http::header::{ETAG, IF_MATCH, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use coordproto::company;
+use nodeproto::api::config::{Active, ActiveRollout, Company, Confirmed, Revision, Rollout, Rows};
+use nodeproto::company;
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
 
-use super::Plane;
+use super::ControlPlane;
 use super::auth::{Operator, Viewer};
 use super::description::Raw;
 use super::description::headers::{Precondition, Summary};
 use super::document::Body;
-use crate::api::config::{Active, ActiveRollout, Company, Confirmed, Revision, Rollout, Rows};
-use crate::api::error::{ApiError, Problem};
+use crate::api_error::ApiError;
 use crate::control::{
     self, Activated, Author, AuthorKind, Change, Control, Expect, Outcome, RedactedRevision, Rehearsal,
 };
+use crate::http::problem;
 
 /// The page of a history without a `limit`.
 const PAGE_DEFAULT: u32 = 50;
@@ -61,7 +62,7 @@ pub(super) struct WriteOptions {
         (status = 404, body = ApiError),
     )
 )]
-pub(super) async fn show(_viewer: Viewer, Plane(control): Plane) -> Result<Response, ApiError> {
+pub(super) async fn show(_viewer: Viewer, ControlPlane(control): ControlPlane) -> Result<Response, ApiError> {
     let active = control.active().await?;
     let RedactedRevision { revision, document } = active
         .ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "unconfigured").hint("`crewlet config apply FILE`"))?;
@@ -84,7 +85,7 @@ pub(super) async fn show(_viewer: Viewer, Plane(control): Plane) -> Result<Respo
 )]
 pub(super) async fn put(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(options): Query<WriteOptions>,
     headers: HeaderMap,
     body: Bytes,
@@ -112,7 +113,7 @@ pub(super) async fn put(
 )]
 pub(super) async fn patch(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(options): Query<WriteOptions>,
     mut headers: HeaderMap,
     body: Bytes,
@@ -139,7 +140,7 @@ pub(super) async fn patch(
         (status = 404, body = ApiError), (status = 409, body = ApiError),
     )
 )]
-pub(super) async fn reload(operator: Operator, Plane(control): Plane) -> Result<Response, ApiError> {
+pub(super) async fn reload(operator: Operator, ControlPlane(control): ControlPlane) -> Result<Response, ApiError> {
     let activated = control.reload(&author(operator)).await?;
     Ok(created(unrehearsed(&control, activated).await))
 }
@@ -153,7 +154,11 @@ pub(super) async fn reload(operator: Operator, Plane(control): Plane) -> Result<
         (status = 404, body = ApiError), (status = 409, body = ApiError), (status = 412, body = ApiError),
     )
 )]
-pub(super) async fn undo(operator: Operator, Plane(control): Plane, headers: HeaderMap) -> Result<Response, ApiError> {
+pub(super) async fn undo(
+    operator: Operator,
+    ControlPlane(control): ControlPlane,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
     let (activated, undone) = control.undo(&author(operator), &expect(&headers)?).await?;
     Ok(created(Active { undone: Some(undone), ..unrehearsed(&control, activated).await }))
 }
@@ -169,7 +174,7 @@ pub(super) async fn undo(operator: Operator, Plane(control): Plane, headers: Hea
 )]
 pub(super) async fn confirm(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     headers: HeaderMap,
 ) -> Result<Json<Confirmed>, ApiError> {
     Ok(Json(Confirmed { confirmed: control.confirm(&author(operator), &expect(&headers)?).await? }))
@@ -186,7 +191,7 @@ pub(super) async fn confirm(
 )]
 pub(super) async fn plan(
     _operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Json<company::Preview>, ApiError> {
@@ -227,7 +232,7 @@ pub(super) struct ActivationQuery {
 )]
 pub(super) async fn rollout(
     _viewer: Viewer,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(ActivationQuery { revision, epoch }): Query<ActivationQuery>,
 ) -> Result<Json<Rollout>, ApiError> {
     Ok(Json(control.rollout(&revision, epoch).await?))
@@ -238,7 +243,10 @@ pub(super) async fn rollout(
     security(("token" = ["read"])),
     responses((status = 200, body = ActiveRollout), (status = 404, body = ApiError))
 )]
-pub(super) async fn active_rollout(_viewer: Viewer, Plane(control): Plane) -> Result<Json<ActiveRollout>, ApiError> {
+pub(super) async fn active_rollout(
+    _viewer: Viewer,
+    ControlPlane(control): ControlPlane,
+) -> Result<Json<ActiveRollout>, ApiError> {
     let active = control::active_rollout(&control).await?;
     active
         .map(Json)
@@ -266,7 +274,7 @@ pub(super) struct Page {
 )]
 pub(super) async fn revisions(
     _viewer: Viewer,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(page): Query<Page>,
 ) -> Result<Json<Rows>, ApiError> {
     // The retention bounds the list, so a large limit needs no cut.
@@ -282,7 +290,7 @@ pub(super) async fn revisions(
 )]
 pub(super) async fn revision(
     _viewer: Viewer,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(id): Path<String>,
 ) -> Result<Json<Revision>, ApiError> {
     let (row, shown) = control.revision(&id).await?;
@@ -309,7 +317,7 @@ pub(super) struct Against {
 )]
 pub(super) async fn diff(
     _viewer: Viewer,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(id): Path<String>,
     Query(Against { against }): Query<Against>,
 ) -> Result<String, ApiError> {
@@ -328,7 +336,7 @@ pub(super) async fn diff(
 )]
 pub(super) async fn revert(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {
@@ -390,7 +398,7 @@ fn refused(rehearsal: &Rehearsal, error: ApiError) -> ApiError {
     error
         .detail("not every node can apply this document. Nothing was activated")
         .hint("correct the nodes or the document, or activate it anyway with `--force`")
-        .listing(nodes.map(|(node, verdict)| Problem::node(node, verdict)))
+        .listing(nodes.map(|(node, verdict)| problem::of_node(node, verdict)))
 }
 
 /// The reply for an activation, with further warnings.

@@ -6,15 +6,14 @@ use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
 use coordproto::input;
-use coordproto::record::delivery::DeadLetter;
+use nodeproto::api::messages::DeadLetters;
+use nodeproto::record::delivery::DeadLetter;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::auth::Viewer;
 use super::extract::{self, Warnings};
-use super::{ApiError, Plane};
-use crate::api::messages::DeadLetters;
-use crate::plane::on;
+use super::{ApiError, ControlPlane};
 
 /// The most dead letters of a page, and their bytes.
 pub(crate) const PAGE_MAX: u32 = 1000;
@@ -43,7 +42,7 @@ pub(super) struct Paging {
 )]
 pub(super) async fn dead_letters(
     _viewer: Viewer,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(Paging { limit, after }): Query<Paging>,
 ) -> Result<(Warnings, Json<DeadLetters>), ApiError> {
     let is_whole = limit.is_none() && after.is_none();
@@ -55,7 +54,7 @@ pub(super) async fn dead_letters(
     // No handle contains a slash.
     let no_cursor = || ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail("`after` has the form SEAT/ID");
     let after = after.as_deref().map(|after| after.split_once('/').ok_or_else(no_cursor)).transpose()?;
-    let page = on!(&control.deps().plane, store => Box::pin(store.inbox().dead_page(after, limit, bytes)).await);
+    let page = Box::pin(control.deps().fleet_store.inbox().dead_page(after, limit, bytes)).await;
     let page = page.map_err(ApiError::unavailable)?;
     if is_whole && page.has_more {
         let limit = format!("{WHOLE_MAX} dead letters or {}", input::bytes(WHOLE_BYTES_MAX as u64));

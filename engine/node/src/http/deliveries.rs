@@ -1,6 +1,6 @@
 //! Messages for seats: from operators, from the senders of webhooks, and from the dead letters.
 //!
-//! Uses [`crate::inbox`]. Tests: `engine/node/tests/http/deliveries.rs`.
+//! Uses [`crewlet_agents::inbox`]. Tests: `engine/node/tests/http/deliveries.rs`.
 
 use std::sync::Arc;
 
@@ -11,23 +11,22 @@ use axum::http::header::RETRY_AFTER;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::Error;
-use coordproto::record::conversation::ConversationKey;
-use coordproto::record::delivery::Delivery;
+use crewlet_agents::inbox;
+use crewlet_agents::inbox::intake::body::{self, BadBody};
+use crewlet_agents::inbox::intake::{self, IntakeRefusal, WebhookAnswer, WebhookRequest};
+use crewlet_state::applied::Applied;
+use nodeproto::api::messages::{Accepted, Message};
+use nodeproto::record::conversation::ConversationKey;
+use nodeproto::record::delivery::Delivery;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::auth::{Operator, Sender};
 use super::description::Raw;
 use super::description::headers::Senders;
-use super::{Api, Plane, draining};
-use crate::api::error::ApiError;
-use crate::api::messages::{Accepted, Message};
+use super::{Api, ControlPlane, draining};
+use crate::api_error::ApiError;
 use crate::control::Control;
-use crate::inbox;
-use crate::inbox::intake::body::{self, BadBody};
-use crate::inbox::intake::{self, Received, Refusal, Request};
-use crate::plane::on;
-use crate::runtime::Applied;
 
 /// The largest webhook.
 pub(super) const HOOK_BYTES_MAX: usize = body::BYTES_MAX;
@@ -55,23 +54,23 @@ fn refused(error: Error) -> ApiError {
 }
 
 /// The reply to a sender that intake refused.
-fn not_accepted(refusal: Refusal) -> Response {
+fn not_accepted(refusal: IntakeRefusal) -> Response {
     let why = refusal.to_string();
     let error = match refusal {
-        Refusal::Header(_) => ApiError::new(StatusCode::BAD_REQUEST, "bad_header"),
-        Refusal::Signature(_) => ApiError::new(StatusCode::UNAUTHORIZED, "bad_signature"),
-        Refusal::Body(BadBody::Damaged) => ApiError::new(StatusCode::BAD_REQUEST, "bad_body"),
-        Refusal::Body(BadBody::TooLarge) => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
-        Refusal::Body(BadBody::Encoding(_) | BadBody::Charset(_)) => {
+        IntakeRefusal::Header(_) => ApiError::new(StatusCode::BAD_REQUEST, "bad_header"),
+        IntakeRefusal::Signature(_) => ApiError::new(StatusCode::UNAUTHORIZED, "bad_signature"),
+        IntakeRefusal::Body(BadBody::Damaged) => ApiError::new(StatusCode::BAD_REQUEST, "bad_body"),
+        IntakeRefusal::Body(BadBody::TooLarge) => ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
+        IntakeRefusal::Body(BadBody::Encoding(_) | BadBody::Charset(_)) => {
             ApiError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "unsupported_body")
         }
-        Refusal::IdReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "id_reused")
+        IntakeRefusal::IdReused => ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "id_reused")
             .hint("give each message of a seat an id of its own, and repeat a request unchanged"),
-        Refusal::Full(_) => {
+        IntakeRefusal::Full(_) => {
             let full = ApiError::new(StatusCode::TOO_MANY_REQUESTS, "inbox_full").detail(why);
             return ([(RETRY_AFTER, FULL_RETRY_AFTER)], full.hint("send it again later")).into_response();
         }
-        Refusal::Store(error) => return refused(error).into_response(),
+        IntakeRefusal::Store(error) => return refused(error).into_response(),
     };
     error.detail(why).into_response()
 }
@@ -87,7 +86,7 @@ fn check_current(control: &Control, applied: &Applied) -> Result<(), ApiError> {
 /// The applied company, which must have a name.
 pub(super) fn check(
     control: &Control,
-    has: impl Fn(&coordproto::company::Company) -> bool,
+    has: impl Fn(&nodeproto::company::Company) -> bool,
     missing: impl FnOnce() -> ApiError,
 ) -> Result<Arc<Applied>, ApiError> {
     match control.deps().runtime.current() {
@@ -116,7 +115,7 @@ pub(super) fn check(
 pub(super) async fn message(
     Sender(by): Sender,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(handle): Path<String>,
     Query(InConversation { conversation }): Query<InConversation>,
     headers: HeaderMap,
@@ -140,21 +139,21 @@ pub(super) async fn message(
             .detail(why)
             .hint("add `conversation` to the JSON body, or `--conversation` to the command"));
     }
-    let crate::control::Dependencies { env, plane, local, .. } = control.deps();
+    let crate::control::Dependencies { env, fleet_store, local, .. } = control.deps();
     let has_own_id = message.id.is_some();
     let id = message.id.unwrap_or_else(|| format!("msg-{:016x}", env.random()));
     intake::ids::check_unreserved(&applied.company, &handle, &id).map_err(refused)?;
     let delivery = Delivery { id, from: format!("operator:{by}"), text: message.text, at: env.wall() };
-    let skips = crate::inbox::Skips::new(env, plane, local);
+    let skips = crewlet_agents::inbox::SkipLog::new(env, fleet_store, local);
     let conversation = message.conversation.as_ref();
     let stored = Box::pin(async {
         if has_own_id {
-            intake::message_with_id(plane, &skips, &handle, conversation, &delivery).await
+            intake::message_with_id(fleet_store, &skips, &handle, conversation, &delivery).await
         } else {
-            intake::message(plane, &handle, conversation, &delivery).await
+            intake::message(fleet_store, &handle, conversation, &delivery).await
         }
     });
-    let stored = api.0.storing_messages.on(plane).run(env, || plane.is_overloaded(), stored).await?;
+    let stored = api.0.storing_messages.on(fleet_store).run(env, || fleet_store.is_overloaded(), stored).await?;
     Ok(match stored {
         Ok(()) => {
             let accepted = Accepted { id: delivery.id, warnings: warnings.texts() };
@@ -182,20 +181,20 @@ pub(super) async fn message(
 )]
 pub(super) async fn webhook(
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(integration): Path<String>,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, ApiError> {
     let missing = || ApiError::new(StatusCode::NOT_FOUND, "no_such_integration");
     let applied = check(&control, |company| company.integrations.contains_key(&integration), missing)?;
-    let crate::control::Dependencies { env, plane, .. } = control.deps();
-    let request = Request { integration: &integration, headers: &headers, body: &body };
-    let stored = Box::pin(intake::webhook(env, plane, &applied, request));
-    Ok(match api.0.storing_webhooks.on(plane).run(env, || plane.is_overloaded(), stored).await? {
-        Ok(Received::Stored) => StatusCode::ACCEPTED.into_response(),
-        Ok(Received::Challenge(challenge)) => challenge.into_response(),
-        Err(refusal @ Refusal::Signature(_)) => {
+    let crate::control::Dependencies { env, fleet_store, .. } = control.deps();
+    let request = WebhookRequest { integration: &integration, headers: &headers, body: &body };
+    let stored = Box::pin(intake::webhook(env, fleet_store, &applied, request));
+    Ok(match api.0.storing_webhooks.on(fleet_store).run(env, || fleet_store.is_overloaded(), stored).await? {
+        Ok(WebhookAnswer::Stored) => StatusCode::ACCEPTED.into_response(),
+        Ok(WebhookAnswer::Challenge(challenge)) => challenge.into_response(),
+        Err(refusal @ IntakeRefusal::Signature(_)) => {
             // The newer company may have another scheme or secret.
             check_current(&control, &applied)?;
             not_accepted(refusal)
@@ -216,22 +215,22 @@ pub(super) async fn webhook(
 pub(super) async fn replay(
     _operator: Operator,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path((handle, id)): Path<(String, String)>,
 ) -> Result<StatusCode, ApiError> {
     if api.is_draining() {
         return Err(draining());
     }
-    let plane = &control.deps().plane;
+    let fleet_store = &control.deps().fleet_store;
     // The seat would remove the replayed delivery without a turn.
-    if let Some(outcome) = on!(plane, store => store.ledger().outcome(&handle, &id).await).map_err(refused)?
-        && on!(plane, store => store.inbox().dead_letter(&handle, &id).await).map_err(refused)?.is_some()
+    if let Some(outcome) = fleet_store.outcomes().outcome(&handle, &id).await.map_err(refused)?
+        && fleet_store.inbox().dead_letter(&handle, &id).await.map_err(refused)?.is_some()
     {
         let why = format!("a later delivery with this id has the outcome {}", outcome.end);
         let hint = "send its text with a new id; `crewlet seats drop` removes the dead letter";
         return Err(ApiError::new(StatusCode::CONFLICT, "id_has_ended").detail(why).hint(hint));
     }
-    match inbox::replay(plane, &handle, &id).await.map_err(refused)? {
+    match inbox::replay(fleet_store, &handle, &id).await.map_err(refused)? {
         true => Ok(StatusCode::ACCEPTED),
         false => {
             Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_dead_letter")

@@ -1,6 +1,6 @@
 //! `/openapi.json`: the routes' own annotations, completed with what holds for all of them.
 //!
-//! Uses [`utoipa`], and [`coordproto::company::schema`]. Tests: `loadgen/tests/surface/described.rs`, and `tests/openapi` with
+//! Uses [`utoipa`], and [`nodeproto::company::schema`]. Tests: `loadgen/tests/surface/described.rs`, and `tests/openapi` with
 //! tools that others wrote.
 
 mod company;

@@ -5,13 +5,14 @@
 use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
-use coordproto::company;
 use engine::tasks;
+use nodeproto::company;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api::error::{ApiError, Problem};
+use crate::api_error::ApiError;
 use crate::control::document::{self, Finding, Format, Kind, Parsed};
+use crate::http::problem;
 
 /// The most problems of a text in one reply.
 const SHOWN_MAX: usize = 100;
@@ -52,7 +53,7 @@ impl Body {
         let problems: Result<Vec<_>, _> = error.problems.iter().map(company::Problem::deserialize).collect();
         let Ok(problems) = problems else { return Err(error) };
         match tasks::blocking(move || self.parse().map(|parsed| parsed.places(&problems))).await {
-            Ok(findings) => Err(error.listing(findings.iter().map(Problem::placed))),
+            Ok(findings) => Err(error.listing(findings.iter().map(problem::of_finding))),
             Err(_) => Err(error),
         }
     }
@@ -83,7 +84,7 @@ impl Body {
     fn refusal(&self, error: ApiError, findings: &[Finding]) -> ApiError {
         let shown = || findings.iter().take(SHOWN_MAX);
         let lines: Vec<String> = shown().map(Finding::to_string).collect();
-        let error = error.detail(lines.join("\n")).listing(shown().map(Problem::placed));
+        let error = error.detail(lines.join("\n")).listing(shown().map(problem::of_finding));
         match self.may_be_joined {
             true => error.hint("`curl -d` removes the line ends of a file; use `--data-binary`"),
             false => error,

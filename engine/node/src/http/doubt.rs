@@ -12,10 +12,11 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use coordproto::answer::{Error, Landing};
 use engine::env::Env;
+use nodeproto::api::error::Undecided;
 
 use super::Api;
 use super::error::Code;
-use crate::api::error::{ApiError, Undecided};
+use crate::api_error::ApiError;
 
 /// How long the work of such a request may take. With the wait for its place, that is less than the request's own limit.
 const ANSWER_WITHIN: Duration = Duration::from_secs(27);

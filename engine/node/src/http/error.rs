@@ -10,11 +10,12 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use coordproto::record::status::cut;
+use crewlet_state::database::DatabaseError;
 use serde_json::Value;
 
-use crate::api::error::{ApiError, Problem};
+use crate::api_error::ApiError;
 use crate::control::ActivateError;
-use crate::local::LocalError;
+use crate::http::problem;
 
 /// The longest text of a refusal by the framework. It may quote the request.
 const REFUSAL_BYTES_MAX: usize = 500;
@@ -87,7 +88,7 @@ impl From<ActivateError> for ApiError {
         let new = |status, code| ApiError::new(status, code).detail(&*text);
         match error {
             ActivateError::Problems(problems) => new(StatusCode::UNPROCESSABLE_ENTITY, "invalid_company")
-                .listing(problems.shown().iter().map(|problem| Problem::rule(&problem.path, &problem.rule))),
+                .listing(problems.shown().iter().map(|problem| problem::of_rule(&problem.path, &problem.rule))),
             ActivateError::OlderNodes(_) => new(StatusCode::CONFLICT, "older_nodes").hint("upgrade these nodes first"),
             ActivateError::Text(_) => new(StatusCode::BAD_REQUEST, "invalid_document"),
             ActivateError::Advanced { current } => ApiError {
@@ -117,14 +118,14 @@ impl From<ActivateError> for ApiError {
             ActivateError::NotFound(_) => new(StatusCode::NOT_FOUND, "not_found"),
             ActivateError::Unknown(_) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             ActivateError::BadArgument(_) => new(StatusCode::BAD_REQUEST, "bad_argument"),
-            ActivateError::Local(error) => error.into(),
+            ActivateError::Database(error) => error.into(),
             ActivateError::Seal(_) => new(StatusCode::SERVICE_UNAVAILABLE, "cannot_open"),
         }
     }
 }
 
-impl From<LocalError> for ApiError {
-    fn from(error: LocalError) -> ApiError {
+impl From<DatabaseError> for ApiError {
+    fn from(error: DatabaseError) -> ApiError {
         tracing::error!(%error, "http_local_store_failed");
         ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "local_store").detail(error.fault.name())
     }

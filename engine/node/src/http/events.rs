@@ -1,29 +1,22 @@
 //! The event log: this node's, or those of the data nodes.
 //!
-//! Uses [`crate::cluster::custody`]. Tests: `engine/node/tests/http/main.rs`.
+//! Uses [`crewlet_cluster::custody`]. Tests: `engine/node/tests/http/main.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
+use crewlet_cluster::custody::{Listing, ReadError};
+use crewlet_state::database::EventQuery;
+use nodeproto::api::events::{Event, Row, Rows};
 use serde::Deserialize;
 use serde_json::Value;
 use utoipa::IntoParams;
 
-use super::Plane;
+use super::ControlPlane;
 use super::auth::Reader;
 use super::extract::{self, Warnings};
-use crate::api::error::ApiError;
-use crate::api::events::{Event, Row, Rows};
-use crate::cluster::custody::{Listing, ReadError};
+use crate::api_error::ApiError;
 use crate::control::EVENT_TYPES;
-use crate::local::{EventQuery, EventRow};
-
-impl From<EventRow> for Row {
-    fn from(row: EventRow) -> Row {
-        let EventRow { id, kind, source, timestamp, failed, summary } = row;
-        Row { id, kind, source, timestamp, failed, summary }
-    }
-}
 
 /// Selects events.
 #[derive(Deserialize, IntoParams)]
@@ -45,7 +38,7 @@ pub(super) struct Filter {
 impl From<ReadError> for ApiError {
     fn from(error: ReadError) -> ApiError {
         match error {
-            ReadError::Local(error) => error.into(),
+            ReadError::Database(error) => error.into(),
             unknown @ ReadError::Unknown(_) => ApiError::unavailable(unknown).hint("ask a node with the role `data`"),
         }
     }
@@ -59,7 +52,7 @@ impl From<ReadError> for ApiError {
 )]
 pub(super) async fn events(
     reader: Reader,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(filter): Query<Filter>,
 ) -> Result<(Warnings, Json<Rows>), ApiError> {
     let Filter { kind, source, limit, before } = filter;
@@ -101,7 +94,7 @@ pub(super) async fn events(
 )]
 pub(super) async fn event(
     reader: Reader,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(id): Path<String>,
 ) -> Result<Json<Event>, ApiError> {
     let event = Box::pin(control.deps().events(control.node()).get(&id)).await?;

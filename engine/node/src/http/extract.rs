@@ -22,7 +22,7 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_enco
 use serde::de::{DeserializeOwned, Error};
 use serde::{Deserialize, Deserializer};
 
-use crate::api::error::ApiError;
+use crate::api_error::ApiError;
 
 /// The most warnings of a reply, and the longest one in encoded bytes. Proxies limit the size of headers.
 const WARNINGS_MAX: usize = 4;

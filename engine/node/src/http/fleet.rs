@@ -5,20 +5,22 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
+use crewlet_cluster::status;
 use jiff::Timestamp;
+use nodeproto::api::budgets::BudgetView;
+use nodeproto::api::fleet::{Changes, FleetReport};
+use nodeproto::api::node::{Explained, MayStop, StopCheck};
+use nodeproto::api::seats::SeatState;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::auth::{Operator, Reader};
 use super::extract::Warnings;
-use super::{Api, Plane, draining};
-use crate::api::budgets::BudgetView;
-use crate::api::error::{ApiError, Problem};
-use crate::api::fleet::{Changes, FleetReport};
-use crate::api::node::{Explained, MayStop, StopCheck};
-use crate::api::seats::SeatState;
+use super::messages::why;
+use super::{Api, ControlPlane, draining};
+use crate::api_error::ApiError;
 use crate::control::Control;
-use crate::status;
+use crate::http::problem;
 
 /// Selects what the fleet's description includes.
 #[derive(Deserialize, IntoParams)]
@@ -38,13 +40,14 @@ pub(super) struct FleetOptions {
 pub(super) async fn fleet(
     reader: Reader,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(FleetOptions { margin }): Query<FleetOptions>,
 ) -> Result<Json<FleetReport>, ApiError> {
     // Without the store, the node's own faults are all that it can tell.
     let unavailable = |error| {
         let faults = api.faults().all();
-        ApiError::unavailable(error).listing(faults.iter().map(|fault| Problem::rule(fault.kind.name(), &fault.detail)))
+        ApiError::unavailable(error)
+            .listing(faults.iter().map(|fault| problem::of_rule(fault.kind.name(), &fault.detail)))
     };
     let mut report = status::fleet::report((&control).into(), api.faults(), margin).await.map_err(unavailable)?;
     redact_fleet(&reader, &mut report);
@@ -65,7 +68,10 @@ pub(super) fn redact_fleet(reader: &Reader, report: &mut FleetReport) {
     security(("token" = ["read"]), ()),
     responses((status = 200, body = Vec<BudgetView>))
 )]
-pub(super) async fn budgets(_reader: Reader, Plane(control): Plane) -> Result<Json<Vec<BudgetView>>, ApiError> {
+pub(super) async fn budgets(
+    _reader: Reader,
+    ControlPlane(control): ControlPlane,
+) -> Result<Json<Vec<BudgetView>>, ApiError> {
     let budgets = control.budgets().await.map_err(ApiError::unavailable)?;
     budgets.map(Json).ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unconfigured"))
 }
@@ -78,7 +84,7 @@ pub(super) async fn budgets(_reader: Reader, Plane(control): Plane) -> Result<Js
 )]
 pub(super) async fn explain(
     _reader: Reader,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(node): Path<String>,
 ) -> Result<Json<Explained>, ApiError> {
     let explained = control.explain(&node).await?;
@@ -97,10 +103,10 @@ pub(super) async fn explain(
 )]
 pub(super) async fn placement(
     reader: Reader,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(handle): Path<String>,
 ) -> Result<Json<SeatState>, ApiError> {
-    let seat = SeatState::read(&control, &handle).await.map_err(ApiError::unavailable)?;
+    let seat = why::read_seat(&control, &handle).await.map_err(ApiError::unavailable)?;
     let mut seat = seat.ok_or_else(|| ApiError::no_such_seat(&handle))?;
     redact_seat(&reader, &mut seat);
     Ok(Json(seat))
@@ -132,7 +138,7 @@ fn no_such_node() -> ApiError {
 )]
 pub(super) async fn may_stop(
     _reader: Reader,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(node): Path<String>,
 ) -> Result<(Warnings, Json<StopCheck>), ApiError> {
     let mut warnings = Warnings::default();
@@ -168,7 +174,7 @@ pub(super) struct DrainOptions {
 pub(super) async fn drain(
     Operator(by): Operator,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(node): Path<String>,
     Query(DrainOptions { force }): Query<DrainOptions>,
 ) -> Result<(StatusCode, Warnings, ()), ApiError> {
@@ -190,7 +196,7 @@ pub(super) async fn drain(
             MayStop::Unknown => Some(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "stop_unknown")),
         };
         if let Some(error) = error {
-            let reasons = check.reasons.iter().map(|reason| Problem::rule(&node, &reason.why));
+            let reasons = check.reasons.iter().map(|reason| problem::of_rule(&node, &reason.why));
             let error = error.detail(format!("{node} does not stop")).listing(reasons);
             return Err(error.hint("`--force` stops it in any case"));
         }
@@ -198,7 +204,7 @@ pub(super) async fn drain(
     if control.drain(&node, &by).await.map_err(ApiError::unavailable)? {
         return Ok((StatusCode::ACCEPTED, warnings, ()));
     }
-    let live = control.deps().plane.live_nodes().await.map_err(ApiError::unavailable)?;
+    let live = control.deps().fleet_store.live_nodes().await.map_err(ApiError::unavailable)?;
     Err(match live.contains(&node) {
         true => ApiError::unavailable(format!("{node} does not answer")),
         false => no_such_node(),
@@ -223,7 +229,7 @@ pub(super) struct Since {
 pub(super) async fn changes(
     _reader: Reader,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(Since { since }): Query<Since>,
 ) -> Result<Json<Changes>, ApiError> {
     let since = since.map(|text| super::extract::past("since", &text, api.0.env.wall())).transpose()?;

@@ -5,13 +5,13 @@
 use axum::Json;
 use axum::extract::Path;
 use axum::http::StatusCode;
-use coordproto::company::Company;
-use coordproto::record::registration::Disconnect;
+use nodeproto::api::integrations::{IntegrationList, IntegrationView};
+use nodeproto::company::Company;
+use nodeproto::record::registration::Disconnect;
 
 use super::auth::{Operator, Viewer};
 use super::deliveries::check;
-use super::{ApiError, Plane};
-use crate::api::integrations::{IntegrationList, IntegrationView};
+use super::{ApiError, ControlPlane};
 use crate::control::Control;
 use crate::duties::ingress;
 use crate::duties::integrations::operate;
@@ -21,11 +21,15 @@ use crate::duties::integrations::operate;
     security(("token" = ["read"])),
     responses((status = 200, body = IntegrationList))
 )]
-pub(super) async fn list(_viewer: Viewer, Plane(control): Plane) -> Result<Json<IntegrationList>, ApiError> {
+pub(super) async fn list(
+    _viewer: Viewer,
+    ControlPlane(control): ControlPlane,
+) -> Result<Json<IntegrationList>, ApiError> {
     let deps = control.deps();
     let applied =
         deps.runtime.current().ok_or_else(|| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "unconfigured"))?;
-    let (listed, tally) = tokio::join!(operate::list(&deps.plane, applied), ingress::dropped(&deps.env, &deps.plane));
+    let (listed, tally) =
+        tokio::join!(operate::list(&deps.fleet_store, applied), ingress::dropped(&deps.env, &deps.fleet_store));
     let mut integrations = listed.map_err(ApiError::unavailable)?;
     for one in &mut integrations {
         one.dropped = tally.as_ref().and_then(|tally| tally.of(&one.name));
@@ -42,7 +46,7 @@ pub(super) async fn list(_viewer: Viewer, Plane(control): Plane) -> Result<Json<
 )]
 pub(super) async fn disconnect(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(integration): Path<String>,
 ) -> Result<(StatusCode, Json<IntegrationView>), ApiError> {
     ask(&control, &integration, Some(Disconnect::new(operator.0, control.deps().env.wall()))).await
@@ -57,7 +61,7 @@ pub(super) async fn disconnect(
 )]
 pub(super) async fn connect(
     _operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(integration): Path<String>,
 ) -> Result<(StatusCode, Json<IntegrationView>), ApiError> {
     ask(&control, &integration, None).await
@@ -80,6 +84,7 @@ async fn ask(
     };
     let has_register = |company: &Company| company.integrations.get(name).is_some_and(|one| one.register.is_some());
     let applied = check(control, has_register, manual)?;
-    let view = operate::ask(&control.deps().plane, &applied, name, disconnect).await.map_err(ApiError::unavailable)?;
+    let view =
+        operate::ask(&control.deps().fleet_store, &applied, name, disconnect).await.map_err(ApiError::unavailable)?;
     Ok((StatusCode::ACCEPTED, Json(view)))
 }

@@ -6,6 +6,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use nodeproto::api::error::Undecided;
+use nodeproto::api::leases::{BarLease, BarredLease, EndLease, LeaseRefusal, ReleasedLease};
 
 use super::auth::Operator;
 use super::doubt::{Failure, bounded};
@@ -14,8 +16,6 @@ use super::leases::{millis, refused};
 use super::services::Clients;
 use super::services::leases::Name;
 use super::{Api, ApiError};
-use crate::api::error::Undecided;
-use crate::api::leases::{BarLease, BarredLease, EndLease, LeaseRefusal, ReleasedLease};
 
 /// What a forced end risks.
 pub(crate) const ONLY_FENCING: &str =

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
+use nodeproto::api::error::Undecided;
+use nodeproto::api::leases::ObservedLease;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -14,10 +16,9 @@ use super::Api;
 use super::auth::Observer;
 use super::doubt::{Failure, bounded};
 use super::extract::{self, Warnings};
+use super::leases::listed_lease;
 use super::services::Clients;
 use super::services::leases::{Leases, Name, Snapshot, Target, WAIT_MAX};
-use crate::api::error::Undecided;
-use crate::api::leases::{ListedLease, ObservedLease};
 
 /// Which change to wait for.
 #[derive(Deserialize, IntoParams)]
@@ -65,6 +66,6 @@ pub(super) async fn read(
 ) -> Result<(Warnings, Json<ObservedLease>), Failure> {
     let name = Name::parse(&name)?;
     let (warnings, seen) = change.of(&api, &leases, Target::Lease(name.clone())).await?;
-    let lease = seen.leases.first().cloned().map(ListedLease::from);
+    let lease = seen.leases.first().cloned().map(listed_lease);
     Ok((warnings, Json(ObservedLease { name: name.as_str().to_owned(), lease, version: seen.version.clone() })))
 }

@@ -9,15 +9,16 @@ use axum::extract::State;
 use coordproto::answer::BadArgument;
 use engine::env::Instant;
 use futures_util::future::join_all;
+use nodeproto::api::error::Undecided;
+use nodeproto::api::leases::{LeaseRenewal, LeaseRenewals, NamedLeaseProof, RenewLeases};
 
 use super::Api;
 use super::auth::Coordinator;
 use super::doubt::{Failure, bounded};
 use super::extract::JsonBody;
+use super::leases::{held_lease, lease_refusal};
 use super::services::Clients;
 use super::services::leases::{Answer, LeaseError, Name, check_secret};
-use crate::api::error::Undecided;
-use crate::api::leases::{HeldLease, LeaseRefusal, LeaseRenewal, LeaseRenewals, NamedLeaseProof, RenewLeases};
 
 /// The most leases in one request.
 const LEASES_MAX: usize = 100;
@@ -28,23 +29,19 @@ pub(super) const BODY_BYTES_MAX: usize = 256 << 10;
 /// The most requests at once.
 pub(super) const REQUESTS_MAX: usize = 32;
 
-impl LeaseRenewal {
-    fn new(name: &Name, answer: Result<Answer, Failure>, secret: String, arrived: Instant) -> LeaseRenewal {
-        let mut one = LeaseRenewal { name: name.as_str().to_owned(), status: 503, ..LeaseRenewal::default() };
-        match answer {
-            Ok(Ok(grant)) => (one.status, one.lease) = (200, Some(HeldLease::new(name, &grant, secret, arrived))),
-            Ok(Err(occupant)) => {
-                (one.status, one.refusal) = (409, Some(LeaseRefusal::new("not_held", name, &occupant)))
-            }
-            Err(Failure::Undecided(unknown)) => one.unknown = Some(unknown),
-            // The arguments were checked, so the broker's size limit was lowered after the acquire.
-            Err(Failure::Request(error)) => {
-                let detail = error.detail.unwrap_or_default().into();
-                one.unknown = Some(Undecided { error: error.error.into_owned(), detail, in_doubt: false });
-            }
+fn renewal_reply(name: &Name, answer: Result<Answer, Failure>, secret: String, arrived: Instant) -> LeaseRenewal {
+    let mut one = LeaseRenewal { name: name.as_str().to_owned(), status: 503, ..LeaseRenewal::default() };
+    match answer {
+        Ok(Ok(grant)) => (one.status, one.lease) = (200, Some(held_lease(name, &grant, secret, arrived))),
+        Ok(Err(occupant)) => (one.status, one.refusal) = (409, Some(lease_refusal("not_held", name, &occupant))),
+        Err(Failure::Undecided(unknown)) => one.unknown = Some(unknown),
+        // The arguments were checked, so the broker's size limit was lowered after the acquire.
+        Err(Failure::Request(error)) => {
+            let detail = error.detail.unwrap_or_default().into();
+            one.unknown = Some(Undecided { error: error.error.into_owned(), detail, in_doubt: false });
         }
-        one
     }
+    one
 }
 
 /// Renews many leases. Each has its own status, so a 200 of the request does not say that any is held.
@@ -65,7 +62,7 @@ pub(super) async fn renew(
     let names = checked_names(&proofs)?;
     let renewals = names.into_iter().zip(proofs).map(|(name, proof)| async move {
         let answer = bounded(api, true, Box::pin(leases.renew(&name, proof.token, &proof.secret))).await;
-        LeaseRenewal::new(&name, answer, proof.secret, arrived)
+        renewal_reply(&name, answer, proof.secret, arrived)
     });
     Ok(Json(LeaseRenewals { leases: join_all(renewals).await }))
 }
@@ -99,7 +96,7 @@ mod tests {
     #[tokio::test]
     async fn renewal_without_an_answer_is_unknown_and_not_refused() {
         let (name, now) = (Name::parse("a").unwrap(), engine::env::Env::seeded(1).now());
-        let one = LeaseRenewal::new(&name, Err(Failure::undecided("unavailable", "why", true)), String::new(), now);
+        let one = renewal_reply(&name, Err(Failure::undecided("unavailable", "why", true)), String::new(), now);
         let unknown = json!({"error": "unavailable", "detail": "why", "in_doubt": true});
         assert_eq!(json!(one), json!({"name": "lock:a", "status": 503, "unknown": unknown}));
     }

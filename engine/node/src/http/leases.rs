@@ -8,10 +8,15 @@ use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use coordproto::key::Class;
+use coordproto::key::KeyClass;
 use coordproto::lease::split_bar;
+use crewlet_state::fleet_store::node_of;
 use engine::env::Instant;
-use engine::lease::{Grant, LeaseView, Occupant};
+use engine::lease::{CurrentHolder, DelegatedGrant, LeaseView};
+use nodeproto::api::error::Undecided;
+use nodeproto::api::leases::{
+    AcquireLease, HeldLease, LeaseList, LeaseProof, LeaseRefusal, ListedLease, ReleasedLease,
+};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
@@ -22,23 +27,19 @@ use super::extract::{self, JsonBody, Warnings};
 use super::lease_reads::Change;
 use super::services::Clients;
 use super::{Api, ApiError};
-use crate::api::error::Undecided;
-use crate::api::leases::{AcquireLease, HeldLease, LeaseList, LeaseProof, LeaseRefusal, ListedLease, ReleasedLease};
 use crate::http::services::leases::{self, DEFAULT_CLASS, LeaseError, Name, TTL_DEFAULT, Target, Terms, WAIT_MAX};
-use crate::plane::node_of;
 
-impl From<LeaseView> for ListedLease {
-    fn from(view: LeaseView) -> ListedLease {
-        let (_, barred) = split_bar(&view.owner);
-        ListedLease {
-            name: view.resource.name().to_owned(),
-            holder: view.holder().to_owned(),
-            token: view.epoch,
-            acquired_at: view.acquired_at,
-            ends_at: view.deadline,
-            value: view.value().map(str::to_owned),
-            barred,
-        }
+/// A lease as the API lists it.
+pub fn listed_lease(view: LeaseView) -> ListedLease {
+    let (_, barred) = split_bar(&view.owner);
+    ListedLease {
+        name: view.resource.name().to_owned(),
+        holder: view.holder().to_owned(),
+        token: view.epoch,
+        acquired_at: view.acquired_at,
+        ends_at: view.deadline,
+        value: view.value().map(str::to_owned),
+        barred,
     }
 }
 
@@ -168,42 +169,38 @@ pub(super) async fn list(
     Query(OfClass { class }): Query<OfClass>,
     Query(change): Query<Change>,
 ) -> Result<(Warnings, Json<LeaseList>), Failure> {
-    let class = Class::parse(class.as_deref().unwrap_or(DEFAULT_CLASS)).map_err(LeaseError::from)?;
+    let class = KeyClass::parse(class.as_deref().unwrap_or(DEFAULT_CLASS)).map_err(LeaseError::from)?;
     let (warnings, seen) = change.of(&api, &leases, Target::Class(class)).await?;
-    let leases = seen.leases.iter().cloned().map(ListedLease::from).collect();
+    let leases = seen.leases.iter().cloned().map(listed_lease).collect();
     Ok((warnings, Json(LeaseList { leases, version: seen.version.clone() })))
 }
 
-impl HeldLease {
-    /// The client sent its request before `arrived`, so its own sum ends before the grant does.
-    pub(super) fn new(name: &Name, grant: &Grant, secret: String, arrived: Instant) -> HeldLease {
-        let name = name.as_str().to_owned();
-        let holder = node_of(&grant.owner);
-        let waited_ms = millis(grant.sent.since(arrived));
-        let valid_ms = millis(grant.lasts);
-        HeldLease { name, holder, token: grant.epoch, secret, waited_ms, valid_ms }
-    }
+/// The client sent its request before `arrived`, so its own sum ends before the grant does.
+pub(super) fn held_lease(name: &Name, grant: &DelegatedGrant, secret: String, arrived: Instant) -> HeldLease {
+    let name = name.as_str().to_owned();
+    let holder = node_of(&grant.owner);
+    let waited_ms = millis(grant.sent.since(arrived));
+    let valid_ms = millis(grant.lasts);
+    HeldLease { name, holder, token: grant.epoch, secret, waited_ms, valid_ms }
 }
 
-impl LeaseRefusal {
-    pub(super) fn new(error: &str, name: &Name, occupant: &Occupant) -> LeaseRefusal {
-        let (owner, barred) = occupant.owner.as_deref().map(split_bar).unzip();
-        let holder = owner.map(node_of);
-        let state = holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {holder}"));
-        let bar = if barred == Some(true) { " until its deadline: an operator has barred its renewals" } else { "" };
-        let detail = format!("{} is {state}{bar}", name.as_str());
-        LeaseRefusal { error: error.to_owned(), detail, holder, token: occupant.epoch }
-    }
+pub(super) fn lease_refusal(error: &str, name: &Name, occupant: &CurrentHolder) -> LeaseRefusal {
+    let (owner, barred) = occupant.owner.as_deref().map(split_bar).unzip();
+    let holder = owner.map(node_of);
+    let state = holder.as_ref().map_or_else(|| "free".to_owned(), |holder| format!("held by {holder}"));
+    let bar = if barred == Some(true) { " until its deadline: an operator has barred its renewals" } else { "" };
+    let detail = format!("{} is {state}{bar}", name.as_str());
+    LeaseRefusal { error: error.to_owned(), detail, holder, token: occupant.epoch }
 }
 
 pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or_default()
 }
 
-fn held(name: &Name, grant: &Grant, secret: String, arrived: Instant) -> Response {
-    Json(HeldLease::new(name, grant, secret, arrived)).into_response()
+fn held(name: &Name, grant: &DelegatedGrant, secret: String, arrived: Instant) -> Response {
+    Json(held_lease(name, grant, secret, arrived)).into_response()
 }
 
-pub(super) fn refused(error: &str, name: &Name, occupant: &Occupant) -> Response {
-    (StatusCode::CONFLICT, Json(LeaseRefusal::new(error, name, occupant))).into_response()
+pub(super) fn refused(error: &str, name: &Name, occupant: &CurrentHolder) -> Response {
+    (StatusCode::CONFLICT, Json(lease_refusal(error, name, occupant))).into_response()
 }

@@ -1,16 +1,16 @@
 //! The members of the brokers' cluster.
 //!
-//! Uses [`crate::cluster::members`]. Tests: `engine/node/tests/node/members.rs`.
+//! Uses [`crewlet_cluster::members`]. Tests: `engine/node/tests/node/members.rs`.
 
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use coordproto::members::{LeadersMoved, Retired};
+use crewlet_cluster::members::{Error, Members};
+use nodeproto::members::{LeadersMoved, Retired};
 
 use super::auth::Operator;
-use super::{Api, Plane};
-use crate::api::error::ApiError;
-use crate::cluster::members::{Error, Members};
+use super::{Api, ControlPlane};
+use crate::api_error::ApiError;
 
 /// Removes a stopped member from the brokers' cluster. Its replicas move to the member that replaces it.
 #[utoipa::path(post, path = "/members/{member}/retire", operation_id = "retire_member", tag = "fleet",
@@ -21,7 +21,7 @@ use crate::cluster::members::{Error, Members};
 pub(super) async fn retire(
     Operator(by): Operator,
     State(api): State<Api>,
-    _connected: Plane,
+    _connected: ControlPlane,
     Path(member): Path<String>,
 ) -> Result<Json<Retired>, ApiError> {
     members(&api)?.retire(&member, &by).await.map(Json).map_err(refusal)
@@ -36,7 +36,7 @@ pub(super) async fn retire(
 pub(super) async fn lead(
     _by: Operator,
     State(api): State<Api>,
-    _connected: Plane,
+    _connected: ControlPlane,
     Path(member): Path<String>,
 ) -> Result<Json<LeadersMoved>, ApiError> {
     members(&api)?.lead(&member, api.faults()).await.map(Json).map_err(refusal)

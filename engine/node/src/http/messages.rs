@@ -1,6 +1,6 @@
 //! What became of a seat's deliveries: the outcome of one, the seat's log, and the removal of what waits.
 //!
-//! Every route here needs a token: replies, errors and causes can quote a message. Uses [`crate::inbox`].
+//! Every route here needs a token: replies, errors and causes can quote a message. Uses [`crewlet_agents::inbox`].
 //! Tests: `engine/node/tests/http/messages.rs` and `engine/node/tests/node/run/answers.rs`.
 
 pub(super) mod body;
@@ -16,17 +16,16 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use coordproto::answer::Error;
-use coordproto::record::outcome::Outcome;
+use crewlet_state::mail::channels::{Stands, Trail};
+use nodeproto::api::messages::{MessageState, OutcomeView};
+use nodeproto::api::seats::Why;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::auth::Follower;
 use super::extract::{self, Warnings};
-use super::{Api, ApiError, Plane};
-use crate::api::messages::{MessageState, OutcomeView};
-use crate::api::seats::{SeatState, Why};
+use super::{Api, ApiError, ControlPlane};
 use crate::control::Control;
-use crate::mail::channels::{Stands, Trail};
 
 /// The longest wait of one request. The rest of the request's time is for the last read and the reason.
 const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -51,42 +50,6 @@ pub(super) struct Patience {
     to_final: bool,
 }
 
-impl From<Outcome> for OutcomeView {
-    fn from(outcome: Outcome) -> OutcomeView {
-        let Outcome {
-            end,
-            at,
-            reply,
-            reply_bytes,
-            error,
-            tokens,
-            rounds,
-            calls,
-            calls_left_out,
-            missing_servers,
-            follows,
-            prompt_shortened,
-            ..
-        } = outcome;
-        let conversation = outcome.conversation.map(|key| key.to_string());
-        OutcomeView {
-            conversation,
-            end,
-            at,
-            reply,
-            reply_bytes,
-            error,
-            tokens,
-            rounds,
-            calls,
-            calls_left_out,
-            missing_servers,
-            follows,
-            prompt_shortened,
-        }
-    }
-}
-
 /// The outcome of a delivery with the agent's reply, or why the delivery waits. It always needs a token.
 #[utoipa::path(get, path = "/seats/{handle}/messages/{id}", operation_id = "get_message", tag = "seats",
     security(("token" = ["send"]), ("token" = ["read"])),
@@ -99,7 +62,7 @@ impl From<Outcome> for OutcomeView {
 pub(super) async fn show(
     _follower: Follower,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path((seat, id)): Path<(String, String)>,
     Query(Patience { wait, to_final }): Query<Patience>,
 ) -> Result<(Warnings, Json<MessageState>), ApiError> {
@@ -126,10 +89,10 @@ async fn follow(
     to_final: bool,
 ) -> Result<Result<(String, OutcomeView), Why>, ApiError> {
     let env = &control.deps().env;
-    let plane = &control.deps().plane;
+    let fleet_store = &control.deps().fleet_store;
     let until = env.now() + wait;
     let mut pause = POLL_AFTER.0;
-    let mut trail = Trail::new(plane, seat, id, to_final);
+    let mut trail = Trail::new(fleet_store, seat, id, to_final);
     let id = loop {
         match trail.look().await {
             Ok(Stands::Ended(id, outcome)) => return Ok(Ok((id, (*outcome).into()))),
@@ -150,8 +113,8 @@ async fn follow(
         env.sleep_until(until.min(env.now() + pause)).await;
         pause = (pause * 3 / 2).min(POLL_AFTER.1);
     };
-    Ok(Err(match env.within(env.now() + WHY_WITHIN, SeatState::read(control, seat)).await {
-        Ok(state) => Why::of(&state, &id),
+    Ok(Err(match env.within(env.now() + WHY_WITHIN, why::read_seat(control, seat)).await {
+        Ok(state) => why::of_delivery(&state, &id),
         Err(_) => Why::new("unknown", "the store did not say in time who holds the seat"),
     }))
 }

@@ -1,17 +1,17 @@
 //! The metrics of this process, in Prometheus's text format.
 //!
-//! No metric has a label for each seat, so the page does not grow with the company. Uses the table in `crate::observe::metrics`. Tests:
+//! No metric has a label for each seat, so the page does not grow with the company. Uses the table in `crewlet_state::observe::metrics`. Tests:
 //! `engine/node/tests/node/metrics.rs`, and in this file.
 
 use axum::extract::Request;
 use axum::http::{Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use coordproto::fault::Kind;
+use crewlet_state::observe::metrics::{Page, node};
+use nodeproto::fault::Kind;
 
 use super::Api;
 use super::error::Code;
-use crate::observe::metrics::{Page, node};
 
 /// Renders the metrics.
 pub type Render = Box<dyn Fn() -> String + Send + Sync>;
@@ -20,9 +20,9 @@ pub type Render = Box<dyn Fn() -> String + Send + Sync>;
 ///
 /// `/metrics` adds the gauges that an [`Api`] reads at each scrape.
 pub fn install() -> Option<Render> {
-    let handle = crate::observe::metrics::install();
+    let handle = crewlet_state::observe::metrics::install();
     Some(Box::new(move || {
-        node::LOG_LINES_DROPPED.raise_to(crate::observe::log::dropped());
+        node::LOG_LINES_DROPPED.raise_to(crewlet_state::observe::log::dropped());
         handle.render()
     }))
 }
@@ -50,7 +50,7 @@ impl Api {
             page.set(&node::FAULTS, &[kind.name()], faults.iter().filter(|fault| fault.kind == *kind).count() as f64);
         }
         if let Some(control) = self.control().filter(|_| !is_starting) {
-            let offset = control.deps().plane.offsets(&self.0.env).largest();
+            let offset = control.deps().fleet_store.offsets(&self.0.env).largest();
             page.set_known(&node::CLOCK_OFFSET, &[], offset.map(|offset| offset.as_secs_f64()));
             let is_connected = self.broker_fault().is_none() && faults.iter().all(|fault| fault.kind != Kind::NoQuorum);
             node::of_decision(&control.decision(), is_connected, |row, labels, value| {

@@ -57,7 +57,15 @@ use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn, from_fn_with_state, map_response, map_response_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use engine::broker::ServerState;
+use crewlet_agents::seats;
+use crewlet_agents::seats::watchdog::Beat;
+use crewlet_cluster::broker::ServerState;
+use crewlet_cluster::certificates::Certificates;
+use crewlet_state::observe::activity::Activity;
+use crewlet_state::observe::faults::Faults;
+use crewlet_state::observe::metrics::Sources;
+use crewlet_state::observe::waits::Waits;
+use crewlet_state::support::race::unless;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
@@ -69,19 +77,12 @@ use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
 use self::auth::{Admitted, Tokens};
+pub use self::leases::listed_lease;
 use self::metrics::Render;
 use self::services::Services;
-pub use crate::api::error::ApiError;
-use crate::cluster::certificates::Certificates;
+pub use crate::api_error::ApiError;
 use crate::control::Control;
 use crate::control::document::TEXT_BYTES_MAX;
-use crate::observe::activity::Activity;
-use crate::observe::faults::Faults;
-use crate::observe::metrics::Sources;
-use crate::observe::waits::Waits;
-use crate::seats;
-use crate::seats::watchdog::Beat;
-use crate::support::race::unless;
 
 /// How long a request may take, its body included.
 const REQUEST_WITHIN: Duration = Duration::from_secs(30);
@@ -406,19 +407,19 @@ impl Api {
 }
 
 /// The control plane, or 503 while the node is not connected yet.
-struct Plane(Control);
+struct ControlPlane(Control);
 
-impl FromRequestParts<Api> for Plane {
+impl FromRequestParts<Api> for ControlPlane {
     type Rejection = ApiError;
 
-    async fn from_request_parts(_: &mut Parts, api: &Api) -> Result<Plane, ApiError> {
-        Plane::of(api)
+    async fn from_request_parts(_: &mut Parts, api: &Api) -> Result<ControlPlane, ApiError> {
+        ControlPlane::of(api)
     }
 }
 
-impl Plane {
-    fn of(api: &Api) -> Result<Plane, ApiError> {
-        api.control().map(Plane).ok_or_else(|| api.not_serving())
+impl ControlPlane {
+    fn of(api: &Api) -> Result<ControlPlane, ApiError> {
+        api.control().map(ControlPlane).ok_or_else(|| api.not_serving())
     }
 }
 

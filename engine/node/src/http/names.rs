@@ -9,7 +9,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::extract::Warnings;
-use crate::api::error::ApiError;
+use crate::api_error::ApiError;
 
 /// The paths below which a client chooses a name, an id or a key.
 const WITH_NAMES: [&str; 4] = ["/leases/", "/seats/", "/dead-letters/", "/secrets/"];

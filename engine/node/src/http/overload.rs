@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use coordproto::answer::{Cause, Unknown};
+use crewlet_state::fleet_store::FleetStore;
 use engine::env::{Elapsed, Env, Instant};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::ApiError;
-use crate::plane::{Plane, on};
 
 /// How many deliveries of one route an overloaded node stores at once. They show it when the overload ends, and a lone sender
 /// on slow brokers is never refused.
@@ -73,8 +73,8 @@ struct Admitted<'a> {
 
 impl Storing {
     /// Takes note of the distance to the brokers.
-    pub(super) fn on(&self, plane: &Plane) -> &Storing {
-        self.0.lock().transit = on!(plane, store => store.transit_time(REQUESTS));
+    pub(super) fn on(&self, fleet_store: &FleetStore) -> &Storing {
+        self.0.lock().transit = fleet_store.transit_time(REQUESTS);
         self
     }
 

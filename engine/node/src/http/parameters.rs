@@ -13,7 +13,7 @@ use coordproto::record::status::cut;
 use serde_json::json;
 use utoipa::openapi::OpenApi;
 
-use crate::api::error::ApiError;
+use crate::api_error::ApiError;
 
 /// Other people's programs call these, and add their own parameters. No parameter could change their answers.
 const UNCHECKED_PATHS: [&str; 5] = ["/dashboard", "/health", "/metrics", "/ready", "/webhooks/{integration}"];

@@ -1,21 +1,21 @@
 //! Pauses a seat, resumes it, and starts it in spite of its crashes.
 //!
-//! Uses [`crate::seats`]. Tests: `engine/node/tests/http/pauses.rs`.
+//! Uses [`crewlet_agents::seats`]. Tests: `engine/node/tests/http/pauses.rs`.
 
 use axum::Json;
 use axum::extract::Path;
 use axum::http::StatusCode;
 use coordproto::answer::Error;
-use coordproto::record::change::Kind;
 use coordproto::record::seat_pause::SeatPause;
+use crewlet_agents::seats::{self, PauseError, brake};
+use nodeproto::api::seats::{Pause, Paused};
+use nodeproto::record::change::Kind;
 
-use super::Plane;
+use super::ControlPlane;
 use super::auth::Operator;
 use super::extract::JsonBody;
-use crate::api::error::ApiError;
-use crate::api::seats::{Pause, Paused};
+use crate::api_error::ApiError;
 use crate::control::Control;
-use crate::seats::{self, PauseError, brake};
 
 impl From<PauseError> for ApiError {
     fn from(error: PauseError) -> ApiError {
@@ -38,14 +38,14 @@ impl From<PauseError> for ApiError {
 )]
 pub(super) async fn pause(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(handle): Path<String>,
     JsonBody(Pause { why, stop_turn }): JsonBody<Pause>,
 ) -> Result<Json<Paused>, ApiError> {
     check(&control, &handle)?;
     let deps = control.deps();
     let pause = SeatPause { handle, by: operator.0, why, at: deps.env.wall(), turn_stopped: stop_turn };
-    let paused = seats::pause(&deps.env, &deps.plane, &pause).await?;
+    let paused = seats::pause(&deps.env, &deps.fleet_store, &pause).await?;
     control.changes().note(Kind::SeatPaused, [&*pause.handle], format!("{}: {}", pause.by, pause.why));
     Ok(Json(paused))
 }
@@ -58,10 +58,10 @@ pub(super) async fn pause(
 )]
 pub(super) async fn resume(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(handle): Path<String>,
 ) -> Result<StatusCode, ApiError> {
-    seats::resume(&control.deps().plane, &handle).await?;
+    seats::resume(&control.deps().fleet_store, &handle).await?;
     control.changes().note(Kind::SeatResumed, [&*handle], format!("by {}", operator.0));
     Ok(StatusCode::NO_CONTENT)
 }
@@ -74,11 +74,11 @@ pub(super) async fn resume(
 )]
 pub(super) async fn retry(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(handle): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     let deps = control.deps();
-    if !brake::retry(&deps.env, &deps.plane, &handle).await.map_err(PauseError::Store)? {
+    if !brake::retry(&deps.env, &deps.fleet_store, &handle).await.map_err(PauseError::Store)? {
         return Err(ApiError::new(StatusCode::CONFLICT, "not_braked").detail("the seat does not wait after crashes"));
     }
     control.changes().note(Kind::SeatRetried, [&*handle], format!("by {}", operator.0));

@@ -1,22 +1,21 @@
 //! The probes, which never need a token, and the metrics.
 //!
-//! Uses the posture's own answers, see [`coordproto::posture::gate::Probe`]. Tests: `engine/node/tests/http/main.rs`.
+//! Uses the posture's own answers, see [`nodeproto::posture::gate::Probe`]. Tests: `engine/node/tests/http/main.rs`.
 
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
-use coordproto::fault::Kind;
-use coordproto::posture::Posture;
-use coordproto::posture::gate::{Idle, Probe};
-use engine::broker::ServerState;
+use crewlet_cluster::broker::ServerState;
+use nodeproto::api::node::{Health, Readiness};
+use nodeproto::fault::Kind;
+use nodeproto::posture::Posture;
+use nodeproto::posture::gate::{Idle, Probe};
 
 use super::Api;
 use super::auth::Scraper;
-use crate::api::error::ApiError;
-use crate::api::node::{Health, Readiness};
-use crate::plane::on;
+use crate::api_error::ApiError;
 
 impl Api {
     pub(super) fn probe(&self) -> Probe {
@@ -42,7 +41,9 @@ impl Api {
         let own = self.0.progress.lock().broker.as_ref().map(|state| state.borrow().clone());
         match (own, self.control()) {
             (Some(ServerState::Restarting { why, .. }), _) => Some(why),
-            (_, Some(control)) if !control.deps().plane.broadcast().is_connected() => Some("no connection".to_owned()),
+            (_, Some(control)) if !control.deps().fleet_store.broadcast().is_connected() => {
+                Some("no connection".to_owned())
+            }
             _ => None,
         }
     }
@@ -70,9 +71,7 @@ pub(super) async fn health(State(api): State<Api>) -> Json<Health> {
         }
         .to_owned(),
         seats_waiting,
-        inbox_full: control
-            .as_ref()
-            .map_or_else(Vec::new, |control| on!(&control.deps().plane, store => store.inbox().refusing())),
+        inbox_full: control.as_ref().map_or_else(Vec::new, |control| control.deps().fleet_store.inbox().refusing()),
         node: api.0.node.clone(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         started_at: api.0.started_at,

@@ -8,19 +8,19 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use coordproto::record::budget::Scope;
-use coordproto::reserve::Hold;
+use coordproto::record::budget::BudgetScope;
+use coordproto::reserve::TokenHold;
 use engine::slots::budgets::Shortage;
+use nodeproto::api::budgets::{Reservation, ReservationRefusal, ReserveBudget, SettleBudget};
+use nodeproto::api::error::Undecided;
 
 use super::auth::Coordinator;
 use super::doubt::{Failure, bounded};
 use super::extract::JsonBody;
 use super::services::Clients;
 use super::{Api, ApiError};
-use crate::api::budgets::{Reservation, ReservationRefusal, ReserveBudget, SettleBudget};
-use crate::api::error::Undecided;
 
-fn granted(id: String, hold: Hold) -> Json<Reservation> {
+fn granted(id: String, hold: TokenHold) -> Json<Reservation> {
     Json(Reservation { id, reserved: hold.tokens, expires_at: hold.due })
 }
 
@@ -51,7 +51,7 @@ pub(super) async fn reserve(
         Shortage::NeverFits => "never_fits",
         _ => "over_budget",
     };
-    let seat = seat.filter(|_| no_room.refused.scope != Scope::Org);
+    let seat = seat.filter(|_| no_room.refused.scope != BudgetScope::Org);
     let window = no_room.refused.refusal.window;
     let refusal = ReservationRefusal {
         error,

@@ -5,18 +5,18 @@
 use axum::Json;
 use axum::extract::Query;
 use axum::http::StatusCode;
-use coordproto::runs::Question;
+use crewlet_state::database::EventQuery;
+use nodeproto::api::seats::ScheduledRuns;
+use nodeproto::runs::Question;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::Plane;
+use super::ControlPlane;
 use super::auth::Reader;
 use super::extract::{self, Warnings};
-use crate::api::error::ApiError;
-use crate::api::seats::ScheduledRuns;
+use crate::api_error::ApiError;
 use crate::control::Dependencies;
 use crate::duties::runs::{Error, Gathered, gather};
-use crate::local::EventQuery;
 
 /// Selects runs.
 #[derive(Deserialize, IntoParams)]
@@ -44,22 +44,22 @@ pub(super) struct Filter {
 )]
 pub(super) async fn runs(
     _reader: Reader,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(Filter { seat, schedule, node, before, limit }): Query<Filter>,
 ) -> Result<(Warnings, Json<ScheduledRuns>), ApiError> {
-    let Dependencies { env, plane, local, .. } = control.deps();
+    let Dependencies { env, fleet_store, local, .. } = control.deps();
     let mut warnings = Warnings::default();
     let mut question = Question::default();
     question.limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
     question.before = before.map(|before| extract::past("before", &before, env.wall())).transpose()?;
     question.seat = seat;
     question.schedule = schedule;
-    let gathered = Box::pin(gather(env, plane, local, &question, node.as_deref())).await;
+    let gathered = Box::pin(gather(env, fleet_store, local, &question, node.as_deref())).await;
     let Gathered { runs, nodes, silent } = gathered.map_err(|error| match error {
         Error::NoSuchNode(_) => ApiError::new(StatusCode::NOT_FOUND, "no_such_node").detail(error.to_string()),
         Error::Unanswered(_) => ApiError::unavailable(error).hint("try again, or select one node"),
         Error::Fleet(error) => ApiError::unavailable(error),
-        Error::Local(error) => error.into(),
+        Error::Database(error) => error.into(),
     })?;
     if !silent.is_empty() {
         let silent = silent.join(", ");

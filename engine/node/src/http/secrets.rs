@@ -6,17 +6,18 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{Path, Query};
 use axum::http::StatusCode;
+use crewlet_state::applied::values::entered;
+use nodeproto::api::secrets::{Forgotten, Rekeyed, Row, Rows};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::Plane;
+use super::ControlPlane;
 use super::auth::Operator;
 use super::description::Raw;
-use crate::api::error::{ApiError, Problem};
-use crate::api::secrets::{Forgotten, Rekeyed, Row, Rows};
+use crate::api_error::ApiError;
 use crate::control::lost_key::{self, ForgetError};
 use crate::control::{Author, AuthorKind, SECRETS_COUNT, SecretError};
-use crate::runtime::values::entered;
+use crate::http::problem;
 
 impl From<SecretError> for ApiError {
     fn from(error: SecretError) -> ApiError {
@@ -28,10 +29,10 @@ impl From<SecretError> for ApiError {
                 .hint("`crewlet secrets keygen` prints a key for `secrets.keys` in the node file; the node's log says why it has none"),
             SecretError::KeyMissing { nodes, .. } => new(StatusCode::CONFLICT, "key_missing")
                 .hint("add the key to `secrets.keys` in the files of these nodes, and restart them")
-                .listing(nodes.iter().map(|(node, verdict)| Problem::node(node, verdict))),
+                .listing(nodes.iter().map(|(node, verdict)| problem::of_node(node, verdict))),
             SecretError::InUse { .. } => new(StatusCode::CONFLICT, "secret_in_use")
                 .hint("first apply a company without the reference. Only the credential's provider can stop its use at once"),
-            SecretError::Local(error) => error.into(),
+            SecretError::Database(error) => error.into(),
             SecretError::Fleet(_) | SecretError::UseUnknown(_) => new(StatusCode::SERVICE_UNAVAILABLE, "unavailable"),
             SecretError::TooLarge(_) => new(StatusCode::PAYLOAD_TOO_LARGE, "too_large"),
             SecretError::Store(Error::BadArgument(bad)) if bad.what == SECRETS_COUNT => {
@@ -62,7 +63,7 @@ pub(super) struct Show {
 )]
 pub(super) async fn list(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(show): Query<Show>,
 ) -> Result<Json<Rows>, ApiError> {
     let author = Author { name: operator.0, kind: AuthorKind::Operator };
@@ -94,7 +95,7 @@ pub(super) struct Reading {
 )]
 pub(super) async fn put(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(name): Path<String>,
     Query(reading): Query<Reading>,
     body: Bytes,
@@ -117,7 +118,7 @@ pub(super) async fn put(
 )]
 pub(super) async fn delete(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(name): Path<String>,
 ) -> Result<StatusCode, ApiError> {
     if !control.unset_secret(&name, &Author { name: operator.0, kind: AuthorKind::Operator }).await? {
@@ -130,7 +131,7 @@ pub(super) async fn delete(
 #[utoipa::path(post, path = "/rekey", operation_id = "rekey_fleet", tag = "secrets", security(("token" = ["operate"])),
     responses((status = 200, body = Rekeyed), (status = 409, body = ApiError))
 )]
-pub(super) async fn rekey(_operator: Operator, Plane(control): Plane) -> Result<Json<Rekeyed>, ApiError> {
+pub(super) async fn rekey(_operator: Operator, ControlPlane(control): ControlPlane) -> Result<Json<Rekeyed>, ApiError> {
     Ok(Json(control.rekey().await?))
 }
 
@@ -142,11 +143,11 @@ pub(super) async fn rekey(_operator: Operator, Plane(control): Plane) -> Result<
 )]
 pub(super) async fn forget_key(
     Operator(by): Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(id): Path<String>,
 ) -> Result<Json<Forgotten>, ApiError> {
     let deps = control.deps();
-    let forgotten = Box::pin(lost_key::forget_key(&deps.env, &deps.plane, &deps.keyring, &id)).await;
+    let forgotten = Box::pin(lost_key::forget_key(&deps.env, &deps.fleet_store, &deps.keyring, &id)).await;
     let forgotten = forgotten.map_err(|error| match error {
         ForgetError::Held(_) => ApiError::new(StatusCode::CONFLICT, "key_not_lost").detail(error.to_string()),
         ForgetError::Unused => ApiError::new(StatusCode::NOT_FOUND, "no_such_key").detail(error.to_string()),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use crewlet_state::support::race::unless;
 use engine::env::Env;
 use engine::tasks;
 use futures_util::StreamExt;
@@ -27,7 +28,6 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::tls::Certificate;
-use crate::support::race::unless;
 
 /// The default of [`ServeOptions::headers_within`].
 const HEADERS_WITHIN: Duration = Duration::from_secs(15);

@@ -1,6 +1,6 @@
 //! The size of the store, and the retention of the ledger.
 //!
-//! Uses [`crate::status::store`]. Tests: `engine/node/tests/node/aged.rs`.
+//! Uses [`crewlet_cluster::status::store`]. Tests: `engine/node/tests/node/aged.rs`.
 
 use std::time::Duration;
 
@@ -9,15 +9,16 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use coordproto::answer::Error;
 use coordproto::slot::{LEDGER_RETENTION, spoken};
+use crewlet_cluster::status;
+use crewlet_state::fleet_store;
+use nodeproto::api::store::{LedgerRetention, SetRetention, StoreSize};
 
 use super::auth::{Operator, Viewer};
 use super::extract::JsonBody;
-use super::{Api, ApiError, Plane};
-use crate::api::store::{LedgerRetention, SetRetention, StoreSize};
-use crate::{plane, status};
+use super::{Api, ApiError, ControlPlane};
 
-pub(super) fn store_of(api: &Api) -> Result<plane::Plane, ApiError> {
-    api.service(|services| Some(services.site.plane.clone())).ok_or_else(|| api.not_serving())
+pub(super) fn store_of(api: &Api) -> Result<fleet_store::FleetStore, ApiError> {
+    api.service(|services| Some(services.site.fleet_store.clone())).ok_or_else(|| api.not_serving())
 }
 
 /// The records, the bytes and the retention of each bucket. It always needs a token.
@@ -28,7 +29,7 @@ pub(super) fn store_of(api: &Api) -> Result<plane::Plane, ApiError> {
 pub(super) async fn size(
     _viewer: Viewer,
     State(api): State<Api>,
-    _connected: Plane,
+    _connected: ControlPlane,
 ) -> Result<Json<StoreSize>, ApiError> {
     Box::pin(status::store::read(&store_of(&api)?)).await.map(Json).map_err(ApiError::unavailable)
 }
@@ -42,7 +43,7 @@ pub(super) async fn size(
 pub(super) async fn set_retention(
     Operator(by): Operator,
     State(api): State<Api>,
-    _connected: Plane,
+    _connected: ControlPlane,
     JsonBody(SetRetention { retention_seconds, force }): JsonBody<SetRetention>,
 ) -> Result<Json<LedgerRetention>, ApiError> {
     let retention = Duration::from_secs(retention_seconds);
@@ -54,9 +55,10 @@ pub(super) async fn set_retention(
         Error::BadArgument(error) => refused(error.to_string()),
         Error::Unknown(unknown) => ApiError::unavailable(unknown),
     };
-    let plane::Plane::Nats(store) = store_of(&api)? else {
+    let store = store_of(&api)?;
+    if store.nats().is_none() {
         return Err(refused("this node keeps its records in memory".to_owned()));
-    };
+    }
     if !force && Box::pin(store.check_ledger_retention(retention)).await.map_err(failed)? {
         let age = spoken(retention);
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "needs_force")

@@ -1,11 +1,12 @@
 //! `GET /events/stream`: this node's events and the views of the operators' routes, as server-sent events.
 //!
 //! One task for each client takes the next message only when the connection has room, so a slow client gets the newest view.
-//! Uses [`crate::http::services::views`] and the cursors of [`crate::local`]. Tests: `engine/node/tests/node/live.rs`.
+//! Uses [`crate::http::services::views`] and the cursors of [`crewlet_state::database`]. Tests: `engine/node/tests/node/live.rs`.
 
 mod events;
 pub(crate) mod message;
 mod readings;
+pub(crate) mod replies;
 mod view;
 
 use std::convert::Infallible;
@@ -34,7 +35,7 @@ use self::readings::Readings;
 use super::auth::{Caller, Denied, Reader, Viewer};
 use super::server::Peer;
 use super::{Api, ApiError};
-use crate::api::stream::{Message, Name, Refusal, Why};
+use crate::http::stream::replies::{Message, Name, Refusal, Why};
 
 /// The most streams at once. They take no place of another request.
 const STREAMS_MAX: usize = 64;

@@ -4,17 +4,16 @@
 
 use std::time::Duration;
 
+use crewlet_state::fleet_store::FleetStore;
 use engine::backoff::Backoff;
 use engine::env::Env;
 
-use crate::plane::{Plane, on};
-
 /// Ends when the seats are bound, or the fleet's lease TTL forbids it.
-pub(super) async fn bind_seats(env: Env, plane: Plane, seat_ttl: Duration) {
+pub(super) async fn bind_seats(env: Env, fleet_store: FleetStore, seat_ttl: Duration) {
     let mut retry = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
-    let in_force = || on!(&plane, store => store.seat_ttl());
+    let in_force = || fleet_store.seat_ttl();
     while in_force() < Some(seat_ttl) {
-        match on!(&plane, store => Box::pin(store.bind_seats(seat_ttl)).await) {
+        match Box::pin(fleet_store.bind_seats(seat_ttl)).await {
             Ok(()) if in_force() >= Some(seat_ttl) => break,
             Ok(()) => {}
             Err(error) => {
@@ -37,10 +36,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn seats_are_bound_unless_their_ttl_is_too_short() {
         let fleet = testing::fleet(1);
-        let plane = fleet.plane("n1").await;
+        let fleet_store = fleet.join("n1").await;
         for (seat_ttl, in_force) in [(TTL * 2, None), (TTL * 20, Some(TTL * 20))] {
-            bind_seats(fleet.env.clone(), plane.clone(), seat_ttl).await;
-            assert_eq!(on!(&plane, store => store.seat_ttl()), in_force);
+            bind_seats(fleet.env.clone(), fleet_store.clone(), seat_ttl).await;
+            assert_eq!(fleet_store.seat_ttl(), in_force);
         }
     }
 }

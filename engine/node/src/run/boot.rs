@@ -5,30 +5,30 @@
 //!
 //! Uses `join` and `earlier`. Tests: `engine/node/tests/node/run.rs` and `engine/node/tests/node/process.rs`.
 
-use coordproto::members::Listed;
-use coordproto::node_file;
-use coordproto::presence::Presence;
-use engine::broker::NodeBroker;
+use crewlet_cluster::backup::{Site, gate};
+use crewlet_cluster::broker::NodeBroker;
+use crewlet_cluster::members::Members;
+use crewlet_cluster::monitor::{self, Joined, Monitor};
+use crewlet_state::applied::Runtime;
+use crewlet_state::database::Database;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::observe::faults::Faults;
+use crewlet_state::seal::keeper::{self, Keeper};
 use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
 use futures_util::FutureExt;
+use nodeproto::members::Listed;
+use nodeproto::node_file;
+use nodeproto::presence::Presence;
 
 use super::deadline::BootDeadline;
 use super::id_in_use::IdQuestion;
 use super::{FleetJoiner, RunError, binding, earlier, presence, report_waiting_for};
-use crate::cluster::backup::{Site, gate};
-use crate::cluster::members::Members;
-use crate::cluster::monitor::{self, Joined, Monitor};
 use crate::config::{Broker, Settings};
 use crate::control::Dependencies;
 use crate::duties::backups::Schedule;
 use crate::http::Api;
 use crate::http::services::Services;
-use crate::local::Local;
-use crate::observe::faults::Faults;
-use crate::plane::{Plane, on};
-use crate::runtime::Runtime;
-use crate::seal::keeper::{self, Keeper};
 
 /// A node that may use its fleet's store, and has started no role yet.
 pub(super) struct BootedNode {
@@ -72,7 +72,7 @@ pub(super) async fn boot(
     env: &Env,
     settings: Settings,
     api: &Api,
-    join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, Plane), RunError>,
+    join: impl AsyncFnOnce(&FleetJoiner<'_>, Broker) -> Result<(Option<NodeBroker>, FleetStore), RunError>,
 ) -> Result<BootedNode, RunError> {
     let deadline = &BootDeadline::new(env);
     let has_api = settings.api.is_some();
@@ -106,27 +106,37 @@ pub(super) async fn boot(
     });
     let joiner =
         FleetJoiner { env, monitor: &monitor, node: &node, replicas, lease_ttl, keyring: &keyring, joining, deadline };
-    let (broker, plane) = join(&joiner, broker_settings).await?;
+    let (broker, fleet_store) = join(&joiner, broker_settings).await?;
     if local_leases {
-        forget_leases(&plane).await;
+        forget_leases(&fleet_store).await;
     }
 
     // 2. Open the node's own database, and wait while another process serves with its id. A lone node has no others.
     report_waiting_for(api, "its database");
     let local = if is_database_temporary {
-        Local::temporary(env.clone())?
+        Database::temporary(env.clone())?
     } else {
-        Local::open(&database_path, env.clone()).await?
+        Database::open(&database_path, env.clone()).await?
     };
     if member_names != std::slice::from_ref(&node) {
-        let question = IdQuestion { env, broadcast: plane.broadcast(), node: &node };
+        let question = IdQuestion { env, broadcast: fleet_store.broadcast(), node: &node };
         Box::pin(question.wait_until_free(api, deadline)).await?;
     }
     let present = api.presence().subscribe();
     let runtime = Runtime::default();
-    monitor.joined(Joined { plane: plane.clone(), local: local.clone(), present, runtime: runtime.clone() });
-    let site = Site { env: env.clone(), plane: plane.clone(), local: Some(local.clone()), keyring: keyring.clone() };
-    let deps = Dependencies { env: env.clone(), plane, local, keyring, runtime };
+    monitor.joined(Joined {
+        fleet_store: fleet_store.clone(),
+        local: local.clone(),
+        present,
+        runtime: runtime.clone(),
+    });
+    let site = Site {
+        env: env.clone(),
+        fleet_store: fleet_store.clone(),
+        local: Some(local.clone()),
+        keyring: keyring.clone(),
+    };
+    let deps = Dependencies { env: env.clone(), fleet_store, local, keyring, runtime };
 
     // 3. Read the fleet's keys.
     report_waiting_for(api, "the fleet's keys");
@@ -144,7 +154,7 @@ pub(super) async fn boot(
         listed: Listed::new(member_names.clone(), replicas),
         brokers: broker.membership(),
         system: broker.system(),
-        plane: deps.plane.clone(),
+        fleet_store: deps.fleet_store.clone(),
     });
     if let Some(members) = members.clone() {
         tasks.push(tasks::spawn(members.run(faults.clone())));
@@ -157,11 +167,11 @@ pub(super) async fn boot(
 
     // 6. Free the leases that a crashed process of this node has left.
     report_waiting_for(api, "the leases of its earlier process");
-    Box::pin(earlier::release(env, &deps.plane, &database_path)).await;
+    Box::pin(earlier::release(env, &deps.fleet_store, &database_path)).await;
 
     // 7. Bind the fleet's seats. On a node without the setting, the task only logs the fleet's value.
-    if let Some(seat_ttl) = seat_ttl.or_else(|| on!(&deps.plane, store => store.seat_ttl())) {
-        tasks.push(tasks::spawn(binding::bind_seats(env.clone(), deps.plane.clone(), seat_ttl)));
+    if let Some(seat_ttl) = seat_ttl.or_else(|| deps.fleet_store.seat_ttl()) {
+        tasks.push(tasks::spawn(binding::bind_seats(env.clone(), deps.fleet_store.clone(), seat_ttl)));
     }
 
     let fixed_presence = presence::with_fixed_fields(addresses, env, &node_settings, &member_names, replicas);
@@ -182,22 +192,29 @@ pub(super) async fn boot(
 }
 
 fn new_key_keeper(deps: &Dependencies, faults: &Faults, member_names: &[String]) -> Keeper {
-    let Dependencies { env, plane, local, keyring, .. } = deps.clone();
-    Keeper::new(keeper::Options { env, plane, local, keyring, faults: faults.clone(), members: member_names.to_vec() })
+    let Dependencies { env, fleet_store, local, keyring, .. } = deps.clone();
+    Keeper::new(keeper::Options {
+        env,
+        fleet_store,
+        local,
+        keyring,
+        faults: faults.clone(),
+        members: member_names.to_vec(),
+    })
 }
 
 fn spawn_broker_metrics(env: &Env, broker: &NodeBroker, api: &Api) -> Task<()> {
     let directory = broker.directory().to_owned();
-    tasks::spawn(crate::cluster::resources::export(env.clone(), broker.system(), directory, api.sources().clone()))
+    tasks::spawn(crewlet_cluster::resources::export(env.clone(), broker.system(), directory, api.sources().clone()))
 }
 
 /// Deletes the leases of the earlier process, for `coordination.type = "local"`.
 ///
 /// This process holds the lock of the broker's directory, which proves that the earlier one has ended. The
 /// leases of clients stay, and fencing tokens go on rising.
-async fn forget_leases(plane: &Plane) {
+async fn forget_leases(fleet_store: &FleetStore) {
     tracing::info!("seat_placement_is_process_local");
-    if let Plane::Nats(store) = plane
+    if let Some(store) = fleet_store.nats()
         && let Err(unknown) = store.forget_leases().await
     {
         tracing::warn!(%unknown, "local_leases_not_deleted");

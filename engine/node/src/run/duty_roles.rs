@@ -2,6 +2,7 @@
 //!
 //! Uses [`crate::duties`], which decides what this node may hold. Tests: `engine/node/tests/node/together/roles.rs`.
 
+use crewlet_state::support::race::unless;
 use futures_util::future::{BoxFuture, FutureExt, MaybeDone, maybe_done};
 use tokio::sync::watch;
 
@@ -9,7 +10,6 @@ use super::boot::BootedNode;
 use crate::control::Control;
 use crate::duties::{self, Parts};
 use crate::http::Api;
-use crate::support::race::unless;
 
 /// The duties of a node.
 pub(super) struct DutyRoles {

@@ -5,17 +5,16 @@
 //! identity of that lock beside the database. A later process that holds the same lock, in the same boot, knows that
 //! the earlier ones have ended.
 //!
-//! Uses [`crate::plane`]. Tests: in this file, and `engine/node/tests/node/faults/elections.rs`.
+//! Uses [`crewlet_state::fleet_store`]. Tests: in this file, and `engine/node/tests/node/faults/elections.rs`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fs, io};
 
+use crewlet_state::fleet_store::FleetStore;
 use engine::env::Env;
-use engine::{election, tasks};
+use engine::{failover, tasks};
 use serde::{Deserialize, Serialize};
-
-use crate::plane::{Plane, on};
 
 /// How many processes a note names. One may end before it has freed the leases of the one before.
 const OWNERS_MAX: usize = 8;
@@ -31,13 +30,13 @@ struct LockOwners {
 }
 
 /// Call it after the database is open, and before the first claim. After a failure, the leases end by their TTL.
-pub(super) async fn release(env: &Env, plane: &Plane, database: &Path) {
+pub(super) async fn release(env: &Env, fleet_store: &FleetStore, database: &Path) {
     let path = database.to_owned();
-    let owner = on!(plane, store => store.owner().to_owned());
+    let owner = fleet_store.owner().to_owned();
     super::supervised::tell_owner(&owner);
     let released = match tasks::blocking(move || record_owner(&path, owner)).await {
         Ok(ended) if ended.is_empty() => return,
-        Ok(ended) => election::wait(env, release_of(plane, &ended)).await.map_err(|error| error.to_string()),
+        Ok(ended) => failover::wait(env, release_of(fleet_store, &ended)).await.map_err(|error| error.to_string()),
         // Only Linux has a boot id.
         Err(error) if error.kind() == io::ErrorKind::NotFound => return,
         Err(error) => Err(error.to_string()),
@@ -47,12 +46,12 @@ pub(super) async fn release(env: &Env, plane: &Plane, database: &Path) {
     }
 }
 
-pub(super) async fn release_of(plane: &Plane, ended: &[String]) -> Result<(), engine::Error> {
-    let presence = on!(plane, store => store.holder(&format!("node:{}", store.node())).await)?;
+pub(super) async fn release_of(fleet_store: &FleetStore, ended: &[String]) -> Result<(), engine::Error> {
+    let presence = fleet_store.holder(&format!("node:{}", fleet_store.node())).await?;
     let Some(process) = presence.map(|lease| lease.owner).filter(|owner| ended.contains(owner)) else { return Ok(()) };
     let mut leases = 0;
     for class in LEASE_CLASSES {
-        leases += on!(plane, store => store.release_ended(class, &process).await)?;
+        leases += fleet_store.release_ended(class, &process).await?;
     }
     tracing::info!(process, leases, "earlier_leases_released");
     Ok(())

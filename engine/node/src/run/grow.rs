@@ -3,21 +3,21 @@
 //! The node exports them, moves its old data aside, joins, and imports them. The other nodes wait meanwhile. The next
 //! start continues after a crash at any step: see `docs/internals/cluster.md`.
 //!
-//! Uses [`crate::cluster::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
+//! Uses [`crewlet_cluster::backup`] and [`LoneData`]. Tests: `engine/node/tests/node/members.rs`.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use crewlet_cluster::backup::{self, Site};
+use crewlet_cluster::broker::{Joining, LoneData, NodeBroker, NodeBrokerError, NodeSettings};
+use crewlet_state::fleet_store::FleetStore;
 use engine::backoff::Backoff;
-use engine::broker::{BrokerError, Joining, LoneData, NodeBroker, NodeSettings};
 use engine::tasks;
 use futures_util::future::TryFutureExt;
 
 use super::join::FleetJoiner;
 use super::{RunError, report_waiting_for};
-use crate::cluster::backup::{self, Site};
 use crate::http::Api;
-use crate::plane::Plane;
 
 /// The subdirectory of the broker's directory with the export, until the cluster has it.
 pub(crate) const EXPORT_DIRECTORY: &str = "growing";
@@ -31,9 +31,9 @@ impl FleetJoiner<'_> {
         if let Some(data) = LoneData::find(settings).await? {
             if let Some(alone) = data.settings() {
                 let server = self.start(alone.clone(), Joining::default(), api).await?;
-                let plane = self.connect(server.access(), None, api).await?;
+                let fleet_store = self.connect(server.access(), None, api).await?;
                 report_waiting_for(api, "the export of the records that it kept alone");
-                let site = self.site(plane);
+                let site = self.site(fleet_store);
                 let mut retry = Backoff::default();
                 loop {
                     // The node may have run alone again since an earlier export.
@@ -75,11 +75,11 @@ impl FleetJoiner<'_> {
         &self,
         export: &Path,
         server: &NodeBroker,
-        plane: Plane,
+        fleet_store: FleetStore,
         api: &Api,
     ) -> Result<(), RunError> {
         let directory = server.directory();
-        let site = self.site(plane);
+        let site = self.site(fleet_store);
         let mut retry = Backoff::default();
         let aside = directory.join(LoneData::ASIDE);
         report_waiting_for(api, "the import of the records that it kept alone");
@@ -108,8 +108,8 @@ impl FleetJoiner<'_> {
         remove(&done).await.map_err(|error| failed(directory, &error))
     }
 
-    fn site(&self, plane: Plane) -> Site {
-        Site { env: self.env.clone(), plane, local: None, keyring: self.keyring.clone() }
+    fn site(&self, fleet_store: FleetStore) -> Site {
+        Site { env: self.env.clone(), fleet_store, local: None, keyring: self.keyring.clone() }
     }
 }
 
@@ -125,7 +125,9 @@ pub(super) fn second_export(export: &Path, others: &str) -> RunError {
 /// Replaces the advice to use another directory, if this one has records that no cluster has yet.
 pub(super) fn name_unfinished(error: RunError) -> RunError {
     match &error {
-        RunError::Broker(BrokerError::OtherOwner { path, written, asked }) if path.join(EXPORT_DIRECTORY).is_dir() => {
+        RunError::Broker(NodeBrokerError::OtherOwner { path, written, asked })
+            if path.join(EXPORT_DIRECTORY).is_dir() =>
+        {
             let why = format!(
                 "it began to join as {written}, and is now {asked}. Undo that change of the node file, or set \
                  stream.store_dir to {}, which has the records",
@@ -146,5 +148,5 @@ async fn remove(directory: &Path) -> io::Result<()> {
 }
 
 fn failed(directory: &Path, why: &dyn std::fmt::Display) -> RunError {
-    BrokerError::Growth { path: directory.to_owned(), why: why.to_string() }.into()
+    NodeBrokerError::Growth { path: directory.to_owned(), why: why.to_string() }.into()
 }

@@ -1,13 +1,19 @@
 //! The role `seats`: starts and stops the seat host, its watchdog, and two small tasks beside it.
 //!
-//! Uses [`crate::seats`], and `seat` for the work on each seat. Tests: in this file, and
+//! Uses [`crewlet_agents::seats`], and `seat` for the work on each seat. Tests: in this file, and
 //! `engine/node/tests/node/run/seats.rs`.
 
 use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use coordproto::placement::Node;
+use coordproto::placement::PlacementNode;
+use crewlet_agents::mcp::Servers;
+use crewlet_agents::seats::watchdog::{Beat, Watchdog};
+use crewlet_agents::seats::{self, Host};
+use crewlet_state::observe::activity::Activity;
+use crewlet_state::observe::faults::Faults;
+use crewlet_state::observe::waits::holder;
 use engine::tasks::{self, Task};
 use tokio::sync::watch;
 
@@ -16,13 +22,6 @@ use super::presence::PresenceSources;
 use super::seat;
 use crate::control::{Control, Dependencies};
 use crate::http::{Api, SeatHost};
-use crate::mcp::Servers;
-use crate::observe::activity::Activity;
-use crate::observe::faults::Faults;
-use crate::observe::waits::holder;
-use crate::plane::on;
-use crate::seats::watchdog::{Beat, Watchdog};
-use crate::seats::{self, Host};
 
 /// The running parts of the role `seats`.
 pub(super) struct SeatsRole {
@@ -46,7 +45,7 @@ impl SeatsRole {
         draining: watch::Receiver<bool>,
         presence: &mut PresenceSources,
     ) -> io::Result<SeatsRole> {
-        let Dependencies { env, plane, .. } = &booted.deps;
+        let Dependencies { env, fleet_store, .. } = &booted.deps;
         let host = seats::Handle::default();
         let activity = Activity::new(env.clone());
         let beat = Beat::new(env.clone());
@@ -57,7 +56,7 @@ impl SeatsRole {
         let running_turns = activity.turns();
         let worker = seat::worker(control, mcp_servers, max_concurrent, activity, &host, api);
         let wait_queries = spawn_wait_queries(booted, api, host.status(), draining, running_turns);
-        let watchdog = Watchdog::start(beat.clone(), on!(plane, store => store.lease_ttl()))?;
+        let watchdog = Watchdog::start(beat.clone(), fleet_store.lease_ttl())?;
         let host_task = spawn_host(booted, control.clone(), api, host.clone(), worker, beat);
         let read_faults = spawn_read_faults(api.faults().clone(), &host);
         Ok(SeatsRole { watchdog, host, host_task, _wait_queries: wait_queries, _read_faults: read_faults })
@@ -79,13 +78,13 @@ fn spawn_host(
     worker: seats::Worker,
     beat: Beat,
 ) -> Task<()> {
-    let Dependencies { env, plane, runtime, .. } = &booted.deps;
+    let Dependencies { env, fleet_store, runtime, .. } = &booted.deps;
     let settings = &booted.node_settings;
     let options = seats::Options {
-        about: Node {
+        about: PlacementNode {
             roles: settings.roles.iter().cloned().collect(),
             labels: settings.labels.clone(),
-            ..Node::default()
+            ..PlacementNode::default()
         },
         worker,
         turn_within: Duration::from_secs(settings.drain_seconds),
@@ -99,7 +98,7 @@ fn spawn_host(
         drop(company.wait_for(Option::is_some).await);
         drop(present.wait_for(|present| *present).await);
     };
-    on!(plane, store => tasks::spawn(Host::new(store.clone(), deps, options, handle).run(may_start)))
+    tasks::spawn(Host::new(fleet_store.clone(), deps, options, handle).run(may_start))
 }
 
 /// Answers other nodes that ask why one of this node's seats waits.
@@ -121,7 +120,7 @@ fn spawn_wait_queries(
             max_concurrent,
         )
     };
-    let broadcast = booted.deps.plane.broadcast().clone();
+    let broadcast = booted.deps.fleet_store.broadcast().clone();
     tasks::spawn(holder::answer(api.waits().clone(), broadcast, booted.node.clone(), reason))
 }
 
@@ -163,7 +162,7 @@ mod tests {
 
     #[test]
     fn withdrawn_node_names_its_cause() {
-        let host = seats::Status { seats: 0, withdrawn: true, posture: coordproto::posture::Posture::Serve };
+        let host = seats::Status { seats: 0, withdrawn: true, posture: nodeproto::posture::Posture::Serve };
         assert_eq!(why_no_turn_starts(host, true, false, 0, 4).as_deref(), Some("it stops"));
         assert_eq!(why_no_turn_starts(host, false, true, 0, 4).as_deref(), Some("it cannot read the store"));
         assert!(why_no_turn_starts(host, false, false, 0, 4).is_some_and(|why| why.contains("earlier process")));

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use crewlet_state::fleet_store::ask::{Topic, json};
 use engine::Unknown;
 use engine::broadcast::Broadcast;
 use engine::env::Env;
@@ -15,7 +16,6 @@ use engine::env::Env;
 use super::deadline::BootDeadline;
 use super::{RETRY_DELAY_MAX, report_waiting_for};
 use crate::http::Api;
-use crate::plane::ask::{Topic, json};
 
 /// How long a start waits for an answer. The broker ends the wait at once, unless a frozen or lost host is still connected.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ pub(super) struct IdQuestion<'a> {
 impl IdQuestion<'_> {
     /// An id may have dots, which a subject does not allow everywhere.
     fn subject(self) -> String {
-        format!("id.{}", coordproto::backup::hex(self.node.as_bytes()))
+        format!("id.{}", nodeproto::backup::hex(self.node.as_bytes()))
     }
 
     /// Answers that the process `owner` serves with this id.

@@ -4,25 +4,26 @@
 
 use std::time::Duration;
 
+use crewlet_cluster::broker::{Joining, NodeBroker, NodeSettings};
+use crewlet_cluster::monitor::Monitor;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::seal::Keyring;
 use engine::backoff::Backoff;
-use engine::broker::{Access, Joining, NodeBroker, NodeSettings};
+use engine::broker::Access;
 use engine::env::Env;
 use engine::store::Bucket;
-use engine::store::memory::Memory;
+use engine::store::memory::MemoryStore;
 use engine::store::nats::SettingNames;
-use engine::{Coordination, coordination};
+use engine::{Connect, coordination};
 
 use super::deadline::BootDeadline;
 use super::roll_call::RollCall;
 use super::{RETRY_DELAY_MAX, RunError, grow, report_waiting_for};
-use crate::cluster::monitor::Monitor;
 use crate::config::Broker;
 use crate::http::Api;
-use crate::plane::Plane;
-use crate::seal::Keyring;
 
 /// The replicas that a node of an embedded cluster demands at most.
-/// [`crate::cluster::members`] adds further ones while it runs.
+/// [`crewlet_cluster::members`] adds further ones while it runs.
 const REPLICAS_AT_START: u8 = 3;
 
 const FILE_KEYS: SettingNames =
@@ -42,19 +43,19 @@ pub(crate) struct FleetJoiner<'a> {
 
 impl FleetJoiner<'_> {
     /// Starts the node's own broker if it has one, and opens the fleet's buckets.
-    pub(super) async fn join(&self, broker: Broker, api: &Api) -> Result<(Option<NodeBroker>, Plane), RunError> {
+    pub(super) async fn join(&self, broker: Broker, api: &Api) -> Result<(Option<NodeBroker>, FleetStore), RunError> {
         let members = broker.members(self.node);
         let settings = match broker {
             Broker::None => {
                 tracing::warn!(note = "leases, budgets and secrets end with this process", "coordination_in_memory");
-                let options = coordination::Options {
+                let options = coordination::CoordinationOptions {
                     node: Some(self.node.to_owned()),
                     prefix: "crewlet".to_owned(),
                     replicas: 1,
                     lease_ttl: self.lease_ttl,
                 };
-                let memory = Memory::new(self.env.clone());
-                return Ok((None, Coordination::open(self.env.clone(), &memory, options).await?.into()));
+                let memory = MemoryStore::new(self.env.clone());
+                return Ok((None, FleetStore::open(self.env.clone(), &memory, options).await?));
             }
             Broker::External(access) if access.is_join() => return Ok((None, self.connect(&access, None, api).await?)),
             Broker::External(access) => {
@@ -85,11 +86,11 @@ impl FleetJoiner<'_> {
             Box::pin(roll_call.before_buckets(&server.membership())).await?;
             replicas = replicas.map(|replicas| if replicas == 5 { REPLICAS_AT_START } else { replicas });
         }
-        let plane = self.connect(server.access(), replicas, api).await?;
+        let fleet_store = self.connect(server.access(), replicas, api).await?;
         if let Some(export) = export {
-            Box::pin(self.unpack(&export, &server, plane.clone(), api)).await?;
+            Box::pin(self.unpack(&export, &server, fleet_store.clone(), api)).await?;
         }
-        Ok((Some(server), plane))
+        Ok((Some(server), fleet_store))
     }
 
     /// Starts the node's own broker.
@@ -116,18 +117,23 @@ impl FleetJoiner<'_> {
     }
 
     /// Opens the buckets.
-    pub(super) async fn connect(&self, access: &Access, replicas: Option<u8>, api: &Api) -> Result<Plane, RunError> {
+    pub(super) async fn connect(
+        &self,
+        access: &Access,
+        replicas: Option<u8>,
+        api: &Api,
+    ) -> Result<FleetStore, RunError> {
         let connect = async || {
             // A node that stands still must lose its duties, and only one with seats has a watchdog.
             let connect = engine::connect_to(access.clone()).on_callers_runtime();
             let connect = connect.setting_names(&FILE_KEYS).node(self.node).lease_ttl(self.lease_ttl);
-            replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await
+            FleetStore::connect(replicas.into_iter().fold(connect, Connect::replicas)).await
         };
         report_waiting_for(api, "the fleet's broker");
-        let coordination =
+        let fleet_store =
             self.retry(connect, |error| report_waiting_for(api, &format!("the fleet's broker: {error}"))).await?;
-        crate::support::test_clock::follow(coordination.buckets()[0].1.env());
-        Ok(coordination.into())
+        crewlet_state::support::test_clock::follow(fleet_store.buckets()[0].1.env());
+        Ok(fleet_store)
     }
 
     /// Retries `connect` while the broker is unreachable, until the boot deadline.
@@ -168,12 +174,12 @@ mod tests {
     async fn broker_that_stays_away_ends_the_node_after_half_an_hour() {
         let env = Env::seeded(1);
         let (began, keyring) = (env.now(), Keyring::default());
-        let monitor = Monitor::start(crate::cluster::monitor::Options {
+        let monitor = Monitor::start(crewlet_cluster::monitor::Options {
             env: env.clone(),
             node: "n1".to_owned(),
             members: Default::default(),
             lease_ttl: Duration::from_secs(45),
-            faults: crate::observe::faults::Faults::new(env.clone()),
+            faults: crewlet_state::observe::faults::Faults::new(env.clone()),
         });
         let fleet = FleetJoiner {
             env: &env,

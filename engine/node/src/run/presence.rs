@@ -9,33 +9,32 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use coordproto::fault::Fault;
-use coordproto::posture::Decision;
-use coordproto::presence::Presence;
-use coordproto::{company, node_file};
+use crewlet_agents::mcp::{Rows, Servers, summary};
+use crewlet_agents::seats;
+use crewlet_state::fleet_store::{FleetStore, NodeStore};
+use crewlet_state::observe::activity::Activity;
+use crewlet_state::observe::faults;
+use crewlet_state::observe::waits::Waits;
+use crewlet_state::seal::Keyring;
+use crewlet_state::support::race::unless;
 use engine::env::{Env, Instant};
-use engine::store::Store;
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination, Lease};
+use engine::{Acquire, Lease};
 use futures_util::FutureExt;
+use nodeproto::api::fleet::ServerView;
+use nodeproto::fault::Fault;
+use nodeproto::posture::Decision;
+use nodeproto::presence::Presence;
+use nodeproto::{company, node_file};
 use serde_json::Value;
 use tokio::sync::{oneshot, watch};
 
 use super::RETRY_DELAY_MAX;
 use super::boot::BootedNode;
 use super::id_in_use::{IdInUse, IdQuestion};
-use crate::api::fleet::ServerView;
 use crate::config::{Broker, Settings};
 use crate::control::Control;
 use crate::http::Api;
-use crate::mcp::{Rows, Servers, summary};
-use crate::observe::activity::Activity;
-use crate::observe::faults;
-use crate::observe::waits::Waits;
-use crate::plane::on;
-use crate::seal::Keyring;
-use crate::seats;
-use crate::support::race::unless;
 
 /// How long the release of the presence may take. Without it, the presence ends after a lease TTL.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,8 +60,7 @@ impl PresenceTask {
     pub(super) fn start(booted: &BootedNode, api: &Api, sources: PresenceSources) -> PresenceTask {
         let env = booted.deps.env.clone();
         let (leave_signal, leave) = oneshot::channel();
-        let stay =
-            on!(&booted.deps.plane, store => stay_present(env, store.clone(), sources, api.presence(), leave).boxed());
+        let stay = stay_present(env, booted.deps.fleet_store.clone(), sources, api.presence(), leave).boxed();
         let (report, in_use) = oneshot::channel();
         let task = tasks::spawn(async move {
             if let Err(in_use) = stay.await {
@@ -270,7 +268,7 @@ impl PresenceSources {
     }
 
     /// Rewrites the metadata of the lease after each change. It never returns.
-    async fn write_changes<S: Store>(&mut self, env: &Env, lease: &Lease<S>) {
+    async fn write_changes(&mut self, env: &Env, lease: &Lease<NodeStore>) {
         loop {
             self.changed(env).await;
             // A posture is decided more often than it changes.
@@ -302,9 +300,9 @@ async fn next_change<T>(value: &mut Option<watch::Receiver<T>>) {
 ///
 /// # Errors
 /// Another process holds the presence, and serves.
-pub(crate) async fn stay_present<S: Store>(
+pub(crate) async fn stay_present(
     env: Env,
-    fleet: Coordination<S>,
+    fleet: FleetStore,
     mut sources: PresenceSources,
     present: watch::Sender<bool>,
     leave: oneshot::Receiver<()>,
@@ -345,11 +343,11 @@ async fn answer_until_drain(question: IdQuestion<'_>, owner: &str, mut draining:
 }
 
 /// Claims the presence lease, and retries until this process holds it, or its holder answers.
-async fn announce<S: Store>(
+async fn announce(
     question: IdQuestion<'_>,
-    fleet: &Coordination<S>,
+    fleet: &FleetStore,
     sources: &mut PresenceSources,
-) -> Result<Lease<S>, IdInUse> {
+) -> Result<Lease<NodeStore>, IdInUse> {
     let env = question.env;
     let retry_delay = || RETRY_DELAY_MAX / 4 + env.jitter(RETRY_DELAY_MAX / 4);
     // The presence of a crashed process has expired by then.
@@ -383,8 +381,8 @@ async fn announce<S: Store>(
 #[cfg(test)]
 mod tests {
     use engine::coordination;
-    use engine::store::faulty::{Fault, Faulty};
-    use engine::store::memory::Memory;
+    use engine::store::faulty::{Fault, FaultyStore};
+    use engine::store::memory::MemoryStore;
 
     use super::*;
 
@@ -413,14 +411,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn presence_that_is_lost_is_announced_again_and_released_at_the_end() {
         let env = Env::seeded(1);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        let options = coordination::Options {
+        let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
+        let options = coordination::CoordinationOptions {
             node: Some("n1".to_owned()),
             prefix: "t".to_owned(),
             replicas: 1,
             lease_ttl: Duration::from_secs(45),
         };
-        let fleet = Coordination::open(env.clone(), &store, options).await.unwrap();
+        let fleet = FleetStore::open(env.clone(), &store, options).await.unwrap();
         let servers = watch::Sender::<Rows>::default();
         let sources = PresenceSources { servers: Some(servers.subscribe()), ..PresenceSources::default() };
         let (leave, left) = oneshot::channel();

@@ -1,24 +1,24 @@
 //! Reads certificates, join credentials, tokens and keys again on request. It also notices changed join credentials,
 //! and with `--watch-certificates` changed certificates. A part with a bad file stays as it is.
 //!
-//! Uses [`crate::config`] and [`crate::cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
+//! Uses [`crate::config`] and [`crewlet_cluster::certificates`]. Tests: `engine/node/tests/node/unattended`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::fault::Kind;
+use crewlet_cluster::certificates::{Files, Inspected, read_credentials};
+use crewlet_state::fleet_store::ask::json;
+use crewlet_state::seal::Keyring;
 use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
+use nodeproto::fault::Kind;
 use tokio::io::AsyncWriteExt;
 
-use crate::cluster::certificates::{Files, Inspected, read_credentials};
 use crate::config::{JoinFlags, Reloads, Settings};
 use crate::http::Api;
 use crate::http::tls::Certificate;
-use crate::plane::ask::json;
-use crate::seal::Keyring;
 
 /// How often the files are compared.
 /// A change counts when two polls agree, because a certificate and its key arrive one by one.

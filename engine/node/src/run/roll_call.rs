@@ -1,16 +1,16 @@
 //! Asks the members of a cluster until a starting node may create its store, and until it may open the buckets.
 //!
-//! Uses [`engine::broker::Membership`]. Reasons: "Members" in `docs/internals/cluster.md`. Tests:
+//! Uses [`crewlet_cluster::broker::Membership`]. Reasons: "Members" in `docs/internals/cluster.md`. Tests:
 //! `engine/node/tests/node/members/lost_disks.rs` and `growth.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use coordproto::cluster::can_fill_empty_member;
-use engine::broker::{Joining, Membership, NodeSettings, System};
+use crewlet_cluster::broker::{Joining, Membership, NodeSettings, System};
 use engine::{Unknown, tasks};
 use futures_util::future::join_all;
+use nodeproto::cluster::can_fill_empty_member;
 
 use super::join::FleetJoiner;
 use super::{RunError, grow, report_waiting_for};

@@ -5,10 +5,16 @@
 use std::time::Duration;
 
 use coordproto::placement;
-use coordproto::record::change::Kind;
+use crewlet_agents::mcp::Servers;
+use crewlet_cluster::backup::gate;
+use crewlet_cluster::custody;
+use crewlet_state::observe::changes::Changes;
+use crewlet_state::stage::Part;
+use crewlet_state::support::race::unless;
 use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
 use futures_util::future::{BoxFuture, FutureExt, join};
+use nodeproto::record::change::Kind;
 use sd_notify::NotifyState;
 use tokio::sync::watch;
 
@@ -17,17 +23,10 @@ use super::duty_roles::DutyRoles;
 use super::hosting::SeatsRole;
 use super::presence::{PresenceSources, PresenceTask};
 use super::{DRAIN_MIN, RunError, extend_timeout, notify_manager, report_waiting_for};
-use crate::cluster::backup::gate;
-use crate::cluster::custody;
-use crate::control::stage::Part;
 use crate::control::{self, BootError, Control, Dependencies, Reconciler, Seed};
 use crate::duties::runs;
 use crate::http::Api;
 use crate::http::services::Services;
-use crate::mcp::Servers;
-use crate::observe::changes::Changes;
-use crate::plane::on;
-use crate::support::race::unless;
 
 /// How long the service manager waits for the rest of a stop, after the node has given up its seats.
 const STOP_TIMEOUT_AFTER_SEATS: Duration = Duration::from_secs(60);
@@ -134,7 +133,7 @@ impl<'a> RunningNode<'a> {
     /// Announces the stop to the service manager, to load balancers and to the fleet.
     fn begin_drain(&self, linger: Duration, why: &str) {
         let turn_timeout = Duration::from_secs(self.booted.node_settings.drain_seconds);
-        let lease_ttl = on!(&self.booted.deps.plane, store => store.lease_ttl());
+        let lease_ttl = self.booted.deps.fleet_store.lease_ttl();
         let seats_timeout = turn_timeout + lease_ttl / 3;
         notify_manager(&[NotifyState::Stopping, extend_timeout(seats_timeout + STOP_TIMEOUT_AFTER_SEATS)]);
         self.api.drain();
@@ -215,14 +214,14 @@ fn start_custody(booted: &BootedNode, api: &Api) -> custody::Handle {
 
 /// Answers other nodes' questions about the scheduled runs in this node's database.
 fn spawn_run_queries(booted: &BootedNode) -> Task<()> {
-    let Dependencies { env, plane, local, .. } = &booted.deps;
-    tasks::spawn(runs::answer(env.clone(), plane.broadcast().clone(), local.clone(), booted.node.clone()))
+    let Dependencies { env, fleet_store, local, .. } = &booted.deps;
+    tasks::spawn(runs::answer(env.clone(), fleet_store.broadcast().clone(), local.clone(), booted.node.clone()))
 }
 
 /// Stores copies of other nodes' scheduled runs.
 fn spawn_run_copies(booted: &BootedNode) -> Task<()> {
-    let Dependencies { env, plane, local, .. } = &booted.deps;
-    tasks::spawn(runs::keep_copies(env.clone(), plane.broadcast().clone(), local.clone(), booted.node.clone()))
+    let Dependencies { env, fleet_store, local, .. } = &booted.deps;
+    tasks::spawn(runs::keep_copies(env.clone(), fleet_store.broadcast().clone(), local.clone(), booted.node.clone()))
 }
 
 /// Records a change each time that the node enters the fleet's list of nodes.

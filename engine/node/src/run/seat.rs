@@ -1,28 +1,28 @@
 //! What a node does with each seat that it holds: it passes the crash brake, starts the seat's own MCP servers, and
 //! works the seat's deliveries until the seat ends.
 //!
-//! Uses [`crate::seats::brake`], [`crate::inbox`], [`crate::turn`] and [`crate::mcp`]. Tests: in this file, and
+//! Uses [`crewlet_agents::seats::brake`], [`crewlet_agents::inbox`], [`crewlet_agents::turn`] and [`crewlet_agents::mcp`]. Tests: in this file, and
 //! `engine/node/tests/node/run/seats.rs`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use coordproto::record::change::Kind;
+use crewlet_agents::inbox::{Agents, Inboxes, SkipLog};
+use crewlet_agents::mcp::{Rows, Servers, State};
+use crewlet_agents::seats::brake::Brakes;
+use crewlet_agents::seats::{self, Block, End, Seat};
+use crewlet_agents::turn::{self, Turns};
+use crewlet_state::applied::{Applied, Runtime};
+use crewlet_state::observe::activity::Activity;
+use crewlet_state::observe::changes::Changes;
+use crewlet_state::observe::metrics::{Page, node};
+use crewlet_state::support::race::unless;
 use engine::tasks::{self, Task};
+use nodeproto::record::change::Kind;
 use tokio::sync::watch;
 
 use crate::control::{Control, Dependencies};
 use crate::http::Api;
-use crate::inbox::{Agents, Inboxes, Skips};
-use crate::mcp::{Rows, Servers, State};
-use crate::observe::activity::Activity;
-use crate::observe::changes::Changes;
-use crate::observe::metrics::{Page, node};
-use crate::runtime::{Applied, Runtime};
-use crate::seats::brake::Brakes;
-use crate::seats::{self, Block, End, Seat};
-use crate::support::race::unless;
-use crate::turn::{self, Turns};
 
 /// Builds the function that the seat host calls for each seat that it has claimed.
 pub(super) fn worker(
@@ -33,13 +33,14 @@ pub(super) fn worker(
     host: &seats::Handle,
     api: &Api,
 ) -> seats::Worker {
-    let Dependencies { env, plane, local, runtime, .. } = control.deps().clone();
+    let Dependencies { env, fleet_store, local, runtime, .. } = control.deps().clone();
     let waits = api.waits().clone();
-    let skips = Skips::new(&env, &plane, &local);
-    let inboxes = Inboxes::new(env.clone(), plane.clone(), runtime.clone(), max_concurrent, waits, skips);
+    let skips = SkipLog::new(&env, &fleet_store, &local);
+    let inboxes = Inboxes::new(env.clone(), fleet_store.clone(), runtime.clone(), max_concurrent, waits, skips);
     let changes = control.changes().clone();
-    let brakes = Brakes::new(env.clone(), plane.clone(), changes.clone());
-    let turn_options = turn::Options { env, plane, local, runtime: runtime.clone(), servers: mcp_servers.clone() };
+    let brakes = Brakes::new(env.clone(), fleet_store.clone(), changes.clone());
+    let turn_options =
+        turn::TurnOptions { env, fleet_store, local, runtime: runtime.clone(), servers: mcp_servers.clone() };
     let turns = Turns::new(api.faults().clone(), turn_options);
     let shown_gauges = api.sources().add(gauges(turns.clone(), &mcp_servers, max_concurrent));
     let inbox_task = spawn_inboxes(inboxes.clone(), api);
@@ -172,7 +173,7 @@ fn why_given_up(state: &seats::State, host: seats::Status, is_in_company: bool, 
 
 #[cfg(test)]
 mod tests {
-    use coordproto::posture::Posture;
+    use nodeproto::posture::Posture;
 
     use super::*;
 

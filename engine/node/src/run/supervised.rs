@@ -1,6 +1,6 @@
 //! What a node tells the parent of `--supervise`, and how that parent frees the leases of a node that has died.
 //!
-//! `docs/internals/cluster.md` has the reasons. Uses `earlier` and [`crate::cluster::witness`]. Tests:
+//! `docs/internals/cluster.md` has the reasons. Uses `earlier` and [`crewlet_cluster::witness`]. Tests:
 //! `engine/node/tests/node/faults/crashes.rs`.
 
 use std::fs::File;
@@ -10,18 +10,18 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use engine::broker::{Joining, NodeBroker};
-use engine::election;
+use crewlet_cluster::broker::{Joining, NodeBroker};
+use crewlet_cluster::witness;
+use crewlet_state::fleet_store::{FleetStore, node_of};
 use engine::env::Env;
+use engine::failover;
 use futures_util::future::OptionFuture;
 use sd_notify::NotifyState;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::net::unix::pipe::Receiver;
 
 use super::{RunError, earlier};
-use crate::cluster::witness;
 use crate::config::{Broker, Settings};
-use crate::plane::{Plane, node_of};
 
 /// Begins the line with the owner of the node's leases. All other lines are for the service manager.
 const OWNER: &str = "OWNER=";
@@ -125,8 +125,8 @@ async fn try_release(env: &Env, settings: Settings, joining: &Joining, process: 
         Broker::Embedded(_) | Broker::None => return Ok(()),
     };
     let connect = engine::connect_to(access).on_callers_runtime().node(&node).lease_ttl(settings.lease_ttl);
-    let store = settings.replicas.into_iter().fold(connect, |connect, replicas| connect.replicas(replicas)).await?;
-    election::wait(env, earlier::release_of(&Plane::from(store.clone()), &[process.to_owned()])).await?;
+    let store = FleetStore::connect(settings.replicas.into_iter().fold(connect, engine::Connect::replicas)).await?;
+    failover::wait(env, earlier::release_of(&store, &[process.to_owned()])).await?;
     engine::coordination::balancer::announce_end(env, store.broadcast(), &node).await;
     // Closing the connection would drop messages that are still buffered. The reply to this read proves that they left.
     store.holder(&format!("node:{node}")).await?;

@@ -8,26 +8,26 @@ use std::time::Duration;
 
 use coordproto::key::Key;
 use coordproto::record::budget::BudgetRecord;
-use coordproto::record::chain::MessageId;
-use coordproto::record::history::{EXCHANGES_MAX, Exchange, History};
-use coordproto::record::lease::{LeaseRecord, Under};
+use coordproto::record::lease::{BoundPresence, LeaseRecord};
 use coordproto::record::ledger::LedgerRecord;
+use crewlet_agents::seats::Seat;
+use crewlet_state::seal::Keyring;
 use engine::lease::LeaseState;
-use engine::sim::{Brokers, Change, Commit};
-use engine::store::Write;
+use engine::sim::{CommittedChange, LogChange, SimBrokers};
+use engine::store::WriteContent;
 use engine::store::sealing::{self, Sealer};
+use nodeproto::record::chain::MessageId;
+use nodeproto::record::history::{EXCHANGES_MAX, Exchange, History};
 
 use super::outside::{ROUND, conversation, ids};
 use super::process::Process;
 use super::world::NODES;
-use crate::seal::Keyring;
-use crate::seats::Seat;
 
 /// Marks a failed check in the trace.
 pub(super) const WRONG: &str = " WRONG ";
 
 pub(super) struct Checks {
-    brokers: Brokers,
+    brokers: SimBrokers,
     keyring: Keyring,
     /// What the running rounds of one seat can cost.
     in_flight: u64,
@@ -66,7 +66,7 @@ pub(super) struct Seen {
 pub(super) struct OfSeat {
     /// The owner in its lease's record, and when that ends.
     lease: Option<(String, Duration)>,
-    under: Option<Under>,
+    under: Option<BoundPresence>,
     /// The ids of its senders' messages, in the order of their commits.
     stored: Vec<String>,
     token: u64,
@@ -86,7 +86,7 @@ struct Bill {
 }
 
 impl Checks {
-    pub(super) fn new(brokers: &Brokers, keyring: Keyring, lanes: u32) -> Checks {
+    pub(super) fn new(brokers: &SimBrokers, keyring: Keyring, lanes: u32) -> Checks {
         Checks {
             brokers: brokers.clone(),
             keyring,
@@ -111,9 +111,9 @@ impl Checks {
         self.seen.seats.entry(handle.to_owned()).or_default()
     }
 
-    pub(super) fn committed(&mut self, Commit { bucket, change, revision, proposed }: Commit) {
-        let Change::Put(key, write) = change else { return };
-        let value = if let Write::Value(value) = &write { Some(&value[..]) } else { None };
+    pub(super) fn committed(&mut self, CommittedChange { bucket, change, revision, proposed }: CommittedChange) {
+        let LogChange::Put(key, write) = change else { return };
+        let value = if let WriteContent::Value(value) = &write { Some(&value[..]) } else { None };
         let names = if key == Key::barrier() { Vec::new() } else { Vec::from_iter(key.segments()) };
         match (&bucket["crewlet_".len()..], &names[..], value) {
             ("leases", [class, seat], value) if class == "seat" => {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use engine::env::Env;
-use engine::sim::Trap;
+use engine::sim::WriteTrap;
 use futures_util::future::{join, join_all};
 use serde_json::Value;
 
@@ -192,7 +192,7 @@ async fn cause(world: &World, fault: Fault) {
     let either = world.below(2) == 0;
     match (fault, world.below(4)) {
         (Fault::Kill, 0) => world.outside.call_kills.set(Some(either)),
-        (Fault::Kill, 1) => trap(if either { Trap::EndBefore } else { Trap::EndAfter }),
+        (Fault::Kill, 1) => trap(if either { WriteTrap::EndBefore } else { WriteTrap::EndAfter }),
         (Fault::Kill, _) => {
             note(format_args!("n{node} for {time:?}"));
             host.down_until.set(until);
@@ -209,15 +209,15 @@ async fn cause(world: &World, fault: Fault) {
         (Fault::Drain, _) => {
             drop(world.call(world.below(NODES), &format!("POST /nodes/n{node}/drain?force=true"), Value::Null).await)
         }
-        (Fault::Delay, _) => trap(if either { Trap::Delay(time) } else { Trap::DelayReply(time) }),
-        (Fault::LoseReply, _) => trap(Trap::LoseReply),
+        (Fault::Delay, _) => trap(if either { WriteTrap::Delay(time) } else { WriteTrap::DelayReply(time) }),
+        (Fault::LoseReply, _) => trap(WriteTrap::LoseReply),
         (Fault::KillMember, _) => world.hosts[member].member_dead_until.set(until),
         (Fault::Provider, _) => {
             note(format_args!("is down for {time:?}"));
             world.outside.provider_down_until.set(until);
         }
         (Fault::Cut, _) => world.hosts[member].member_cut_until.set(until),
-        (Fault::Leader, 0) => trap(Trap::Depose),
+        (Fault::Leader, 0) => trap(WriteTrap::Depose),
         (Fault::Leader, _) => {
             for aim in AIMS.iter().chain(&OTHERS).filter(|_| world.below(4) == 0) {
                 world.brokers.net().depose(&format!("crewlet_{}", aim.split(' ').next().unwrap()), either);

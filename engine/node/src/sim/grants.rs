@@ -9,8 +9,8 @@ use std::sync::Arc;
 use coordproto::key::Key;
 use coordproto::record::lease::{LeaseRecord, node_of};
 use coordproto::record::token_base::BaseRecord;
-use engine::sim::{Change, Commit};
-use engine::store::Write;
+use engine::sim::{CommittedChange, LogChange};
+use engine::store::WriteContent;
 
 /// The committed writes of all leases, and the grants that callers have got.
 #[derive(Default)]
@@ -56,8 +56,8 @@ pub(super) struct Tenure {
 }
 
 impl Grants {
-    pub(super) fn committed(&mut self, Commit { bucket, change, revision, .. }: Commit) {
-        let Change::Put(key, Write::Value(value)) = change else { return };
+    pub(super) fn committed(&mut self, CommittedChange { bucket, change, revision, .. }: CommittedChange) {
+        let LogChange::Put(key, WriteContent::Value(value)) = change else { return };
         match (&bucket["crewlet_".len()..], key.as_str()) {
             ("epochs", slot @ ("leases" | "duties")) => {
                 let record = BaseRecord::decode(&value).unwrap();

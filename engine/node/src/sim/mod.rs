@@ -23,8 +23,5 @@ mod world;
 
 use std::time::Duration;
 
-pub(crate) use self::outside::answer;
-pub(crate) use self::seams::{end_when, holds, is_running, keep};
-
 const SECOND: Duration = Duration::from_secs(1);
 const MS: Duration = Duration::from_millis(1);

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use crewlet_agents::seats::Seat;
+use crewlet_state::fleet_store::FleetStore;
 use engine::broker::{Access, Tls};
+use engine::coordination;
 use engine::env::{Env, Instant};
-use engine::lease::Lease;
-use engine::sim::Link;
-use engine::{Coordination, coordination};
+use engine::lease::Tenure;
+use engine::sim::SimLink;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -22,9 +24,7 @@ use super::world::{Software, World};
 use crate::config::{self, Broker, Settings};
 use crate::http::auth::Tokens;
 use crate::http::{self, Api};
-use crate::plane::Plane;
 use crate::run::{self, FleetJoiner, RunError};
-use crate::seats::Seat;
 
 pub(super) const TOKEN: &str = "the-token-of-the-simulated-operator";
 
@@ -57,7 +57,7 @@ pub(super) struct Process {
     pub(super) name: String,
     pub(super) host: usize,
     pub(super) env: Env,
-    pub(super) link: Link,
+    pub(super) link: SimLink,
     pub(super) router: Router,
     pub(super) life: Stepped<'static, Result<(), RunError>>,
     /// The simulated time that it has reached.
@@ -65,7 +65,7 @@ pub(super) struct Process {
     /// When it last went on after a freeze or a suspension, in simulated time and on its own clock.
     pub(super) woke: Cell<Option<(Duration, Instant)>>,
     pub(super) drains: Cell<bool>,
-    pub(super) seats: RefCell<Vec<(Seat, Lease)>>,
+    pub(super) seats: RefCell<Vec<(Seat, Tenure)>>,
     pub(super) kept: RefCell<Vec<Arc<dyn Any>>>,
 }
 
@@ -74,7 +74,7 @@ impl Process {
         let (life, node, name, plan) = (Stepped::new(), format!("n{host}"), format!("n{host}.{number}"), &world.plan);
         let inside = life.runtime.enter();
         let env = Env::simulated(world.draws.random(), world.hosts[host].date + world.now());
-        let link = Link::new(&world.brokers, &name, env.clone(), plan.is_embedded.then_some(host));
+        let link = SimLink::new(&world.brokers, &name, env.clone(), plan.is_embedded.then_some(host));
         let tokens = Tokens::new([("operator", TOKEN)]);
         let options =
             http::Options { node: node.clone(), tokens: tokens.clone(), anonymous_read: false, ingress: true };
@@ -88,7 +88,7 @@ impl Process {
         settings.api =
             Some(config::Api { host: String::new(), port: 0, tokens, anonymous_read: false, own_token: None });
         let (prefix, replicas, lease_ttl) = ("crewlet".to_owned(), plan.replicas, plan.ttl);
-        let options = coordination::Options { node: Some(node), prefix, replicas, lease_ttl };
+        let options = coordination::CoordinationOptions { node: Some(node), prefix, replicas, lease_ttl };
         let (own, store, router) = (env.clone(), link.clone(), api.router());
         let software = plan.software;
         life.begin(async move {
@@ -98,12 +98,12 @@ impl Process {
                 Software::Sharers => return Box::pin(super::shards::live(own, store, options)).map(Ok).await,
             }
             let join = async |fleet: &FleetJoiner<'_>, _| {
-                let any_store = kit::AnyStore::new(store.clone());
-                let open = async || Coordination::open(own.clone(), &any_store, options.clone()).await;
+                let any_store = store.clone();
+                let open = async || FleetStore::open(own.clone(), &any_store, options.clone()).await;
                 let joined = Box::pin(fleet.retry(open, |_| {})).await?;
                 store.clocks.get_or_init(|| joined.clocks().clone());
                 super::programs::start(&own, &joined);
-                Ok((None, Plane::Test(joined)))
+                Ok((None, joined))
             };
             Box::pin(run::run_node(&own, settings, None, &api, join, |_| {}, std::future::pending())).await
         });

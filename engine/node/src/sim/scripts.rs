@@ -3,7 +3,7 @@
 //! Uses `clients`, under the checks of every run. Tests: in this file.
 
 use engine::env::Env;
-use engine::sim::Trap;
+use engine::sim::WriteTrap;
 use futures_util::future::join_all;
 
 use super::SECOND;
@@ -73,7 +73,7 @@ fn barrier_without_a_leader_is_sent_ever_more_seldom() {
 fn charge_behind_another_is_counted_after_its_turn_was_stopped() {
     play("charge_behind_another_is_counted_after_its_turn_was_stopped", async |world| {
         for round in 0..5 {
-            world.brokers.net().traps.push(("crewlet_budgets org".to_owned(), Trap::Delay(SECOND * 3)));
+            world.brokers.net().traps.push(("crewlet_budgets org".to_owned(), WriteTrap::Delay(SECOND * 3)));
             join_all((0..SEATS).map(async |seat| world.send(seat, &format!("p{round}{seat}")).await)).await;
             world.sleep(SECOND).await;
             join_all((0..SEATS).map(async |seat| world.pause(&format!("s{seat}"), true).await)).await;

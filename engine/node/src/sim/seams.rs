@@ -2,17 +2,22 @@
 //!
 //! Uses `world`. Tests: `batch`, which compares two runs of a seed.
 
+use std::any::Any;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ffi::{c_uint, c_void};
 use std::fmt::Debug;
 use std::mem::ManuallyDrop;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
+use crewlet_agents::seats::Seat;
+use crewlet_state::support::simulation::{self, Simulation};
 use engine::env::Env;
-use engine::lease::Lease;
+use engine::lease::Tenure;
 use engine::tasks;
+use futures_util::future::BoxFuture;
+use reqwest::{Request, Response};
 use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
@@ -20,7 +25,6 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::world::World;
-use crate::seats::Seat;
 
 thread_local! {
     /// It has no destructor, so it still serves a thread that ends.
@@ -45,41 +49,42 @@ unsafe extern "C" fn getrandom(buffer: *mut c_void, length: usize, flags: c_uint
 /// Seeds this thread. Call it first, on a new thread of a new process.
 pub(super) fn enter(seed: u64) {
     BYTES.set(Some(ManuallyDrop::new(Env::seeded(!seed))));
+    simulation::enter(&Seams);
     engine::sim::enter(Env::seeded(seed.rotate_left(32)));
     let ours = Targets::new().with_targets([("crewlet", Level::DEBUG), ("engine", Level::DEBUG)]);
     tracing_subscriber::registry().with(ours).with(Log).init();
 }
 
-pub(crate) fn is_running() -> bool {
-    BYTES.with_borrow(Option::is_some)
-}
+struct Seams;
 
-/// Shows the checks what the running process believes about a seat.
-pub(crate) fn holds(seat: &Seat, lease: &Lease) {
-    if let Some((world, process)) = World::running() {
-        world.checks().claimed(seat);
-        process.seats.borrow_mut().push((seat.clone(), lease.clone()));
+impl Simulation for Seams {
+    fn keep(&self, value: Arc<dyn Any>) {
+        World::running().inspect(|(_, process)| process.kept.borrow_mut().push(value));
     }
-}
 
-/// Keeps a value until the running process ends, as the system keeps an open file.
-pub(crate) fn keep<T: 'static>(value: T) -> Weak<T> {
-    let value = Arc::new(value);
-    World::running().inspect(|(_, process)| process.kept.borrow_mut().push(value.clone()));
-    Arc::downgrade(&value)
-}
+    fn end_when(&self, interval: Duration, mut is_due: Box<dyn FnMut() -> bool + Send>) {
+        let Some((world, process)) = World::running() else { return };
+        let (env, link, brokers) = (process.env.clone(), process.link.clone(), world.brokers.clone());
+        tasks::detach(async move {
+            while !is_due() {
+                env.sleep(interval).await;
+            }
+            brokers.net().reach("watchdog_ended_the_process");
+            link.end();
+        });
+    }
 
-/// Ends the running process when its watchdog says so.
-pub(crate) fn end_when(every: Duration, mut is_due: impl FnMut() -> bool + Send + 'static) {
-    let Some((world, process)) = World::running() else { return };
-    let (env, link, brokers) = (process.env.clone(), process.link.clone(), world.brokers.clone());
-    tasks::detach(async move {
-        while !is_due() {
-            env.sleep(every).await;
+    fn holds(&self, seat: &dyn Any, lease: &Tenure) {
+        let seat: &Seat = seat.downcast_ref().unwrap();
+        if let Some((world, process)) = World::running() {
+            world.checks().claimed(seat);
+            process.seats.borrow_mut().push((seat.clone(), lease.clone()));
         }
-        brokers.net().reach("watchdog_ended_the_process");
-        link.end();
-    });
+    }
+
+    fn answer(&self, request: Request) -> BoxFuture<'static, Response> {
+        Box::pin(super::outside::answer(request))
+    }
 }
 
 struct Log;

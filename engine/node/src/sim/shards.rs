@@ -10,10 +10,10 @@ use std::time::Duration;
 use coordproto::key::{KeyPrefix, Resource};
 use coordproto::record::lease::{LeaseRecord, node_of};
 use engine::env::Env;
-use engine::sim::{Link, Trap};
+use engine::sim::{SimLink, WriteTrap};
+use engine::store::any::AnyStore;
 use engine::{Coordination, Shard, coordination, tasks};
 use futures_util::future::{join_all, select};
-use kit::AnyStore;
 
 use super::batch::Batch;
 use super::programs::with_world;
@@ -177,7 +177,7 @@ async fn cause(world: &World, fault: Fault, host: usize, time: Duration) {
             let members = &world.hosts[..1 + world.below(world.plan.replicas.into())];
             members.iter().for_each(|member| member.member_dead_until.set(ends));
         }
-        Fault::LateWrite => world.brokers.net().traps.push((format!("{BUCKET} =group"), Trap::Delay(time))),
+        Fault::LateWrite => world.brokers.net().traps.push((format!("{BUCKET} =group"), WriteTrap::Delay(time))),
     }
     world.sleep(ends.saturating_sub(world.now())).await;
 }
@@ -248,7 +248,7 @@ fn is_even(world: &World) -> bool {
 }
 
 /// The whole life of a process.
-pub(super) async fn live(env: Env, link: Link, mut options: coordination::Options) {
+pub(super) async fn live(env: Env, link: SimLink, mut options: coordination::CoordinationOptions) {
     // The script draws its settings first.
     env.sleep(MS * 50).await;
     let Some((host, renews_once)) = with_world(|world, process| {

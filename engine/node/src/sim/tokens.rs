@@ -10,13 +10,13 @@ use coordproto::key::{Key, KeyPrefix, Resource};
 use coordproto::record::token_base::CEILING_STEP;
 use engine::env::Env;
 use engine::lease::{CHECK_LIFETIME, raise_bases};
-use engine::sim::{Link, Trap};
+use engine::sim::{SimLink, WriteTrap};
 use engine::slots::buckets::Buckets;
+use engine::store::any::AnyStore;
 use engine::store::{BucketSpec, Store};
 use engine::{Acquire, Coordination, Lease, Shard, coordination, tasks};
 use futures_util::future::join3;
 use jiff::SignedDuration;
-use kit::AnyStore;
 
 use super::batch::{Batch, FIXED};
 use super::grants::{Grants, Tenure};
@@ -179,9 +179,9 @@ async fn cause(world: &World, fault: Fault) {
         }
         Fault::Cut if has_replicas => host.member_cut_until.set(world.now() + time),
         Fault::TransferLeader | Fault::Depose | Fault::Cut => world.brokers.net().transfer_leader(aim),
-        Fault::Delay => trap(if either { Trap::Delay(time) } else { Trap::DelayReply(time) }),
-        Fault::LoseReply => trap(Trap::LoseReply),
-        Fault::Kill if either => trap(Trap::EndAfter),
+        Fault::Delay => trap(if either { WriteTrap::Delay(time) } else { WriteTrap::DelayReply(time) }),
+        Fault::LoseReply => trap(WriteTrap::LoseReply),
+        Fault::Kill if either => trap(WriteTrap::EndAfter),
         Fault::Kill => world.kill(node),
         Fault::Freeze => {
             host.stands_until.set(world.now() + time);
@@ -231,7 +231,7 @@ fn step_clocks(world: &World, step: SignedDuration) {
 
 /// Changes both bases without a pause of the claims.
 async fn raise(world: &World) {
-    let link = Link::new(&world.brokers, "operator", world.draws.clone(), None);
+    let link = SimLink::new(&world.brokers, "operator", world.draws.clone(), None);
     let spec = BucketSpec::of(&coordproto::slot::EPOCHS, "crewlet", TTL, world.plan.replicas);
     let floor = world.claimers.grants.borrow().highest_ceiling;
     if let Ok(epochs) = link.open(&spec).await {
@@ -259,7 +259,7 @@ fn key_of(name: &str) -> Key {
 }
 
 /// The whole life of a process.
-pub(super) async fn live(env: Env, link: Link, options: coordination::Options) {
+pub(super) async fn live(env: Env, link: SimLink, options: coordination::CoordinationOptions) {
     let store = AnyStore::new(link);
     let handle = loop {
         match Box::pin(Coordination::open(env.clone(), &store, options.clone())).await {

@@ -7,8 +7,9 @@ use std::fmt;
 use std::rc::Rc;
 use std::time::Duration;
 
+use crewlet_state::seal::{Key, Keyring};
 use engine::env::Env;
-use engine::sim::{Brokers, Health};
+use engine::sim::{MemberHealth, SimBrokers};
 use jiff::Timestamp;
 use tempfile::TempDir;
 
@@ -19,7 +20,6 @@ use super::programs::Programs;
 use super::shards::Sharers;
 use super::tokens::Claimers;
 use super::{MS, SECOND};
-use crate::seal::{Key, Keyring};
 
 pub(super) const NODES: usize = 3;
 
@@ -70,14 +70,14 @@ pub(super) struct Host {
     pub(super) is_suspended: Cell<bool>,
     pub(super) member_dead_until: Cell<Duration>,
     pub(super) member_cut_until: Cell<Duration>,
-    health: Cell<Option<Health>>,
+    health: Cell<Option<MemberHealth>>,
 }
 
 pub(super) struct World {
     pub(super) plan: Plan,
     /// The draws of the script, and the clock of the runtime that is running.
     pub(super) draws: Env,
-    pub(super) brokers: Brokers,
+    pub(super) brokers: SimBrokers,
     pub(super) hosts: [Host; NODES],
     pub(super) outside: Outside,
     pub(super) programs: Programs,
@@ -94,7 +94,7 @@ fn keyring(plan: &Plan) -> Keyring {
 
 impl World {
     pub(super) fn new(plan: Plan, draws: Env) -> Rc<World> {
-        let brokers = Brokers::new(draws.random(), plan.replicas.into(), plan.date);
+        let brokers = SimBrokers::new(draws.random(), plan.replicas.into(), plan.date);
         // Clocks differ by less than a lease's margin.
         let hosts = [(); NODES].map(|()| Host { date: plan.date + MS * draws.below(300) as u32, ..Host::default() });
         brokers.net().dates.iter_mut().zip(&hosts).for_each(|(date, host)| *date = host.date);
@@ -220,11 +220,11 @@ impl World {
         }
         let is_down = process.is_none() && now < host.down_until.get();
         let health = if now < host.member_dead_until.get() || is_down && self.plan.is_embedded {
-            Health::Dead
+            MemberHealth::Dead
         } else if now < host.member_cut_until.get() {
-            Health::Cut
+            MemberHealth::Cut
         } else {
-            Health::Up
+            MemberHealth::Up
         };
         if number < self.plan.replicas.into() && host.health.replace(Some(health)) != Some(health) {
             self.brokers.net().set_health(number, health);

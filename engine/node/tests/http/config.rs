@@ -162,7 +162,7 @@ async fn budgets_show_ceilings_and_spend() {
         json!({"name": "one", "budget": {"month": 900}, "roles": {"ada": {"budget": {"day": 100}}, "bob": {}}});
     let activated = node.put(&document).await.1;
     node.until(|health| health["applied_epoch"] == activated["epoch"]).await;
-    let crewlet::plane::Plane::Memory(store) = &node.control.deps().plane else { panic!("it is in memory") };
+    let store = &node.control.deps().fleet_store;
     let zone = coordproto::window::Zone::parse("zone", "UTC").unwrap();
     let windows = coordproto::window::Windows::at(node.env.wall(), &zone).unwrap();
     store.budgets().post_charge("bob", 70, &windows).await.unwrap();

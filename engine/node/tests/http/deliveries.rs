@@ -1,9 +1,9 @@
 //! Messages for seats and webhooks, over HTTP and the command line.
 
-use coordproto::record::delivery::{Delivery, RECORDS_MAX};
-use coordproto::record::outcome::Outcome;
 use hmac::{Hmac, KeyInit, Mac};
 use jiff::Timestamp;
+use nodeproto::record::delivery::{Delivery, RECORDS_MAX};
+use nodeproto::record::outcome::Outcome;
 use sha2::Sha256;
 
 use super::cli::run;

@@ -1,6 +1,6 @@
 //! Flags, query parameters and bodies as people write them. Each is understood, or named in a refusal or a warning.
 
-use crewlet::local::{Event, EventRow};
+use crewlet_state::database::{Event, EventRow};
 
 use super::cli::{run, run_with};
 use super::*;

@@ -19,18 +19,18 @@ mod secrets;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crewlet::control::stage::{Part, Stage, Step};
 use crewlet::control::{self, Control, Dependencies};
 use crewlet::http::auth::Tokens;
 use crewlet::http::{Api, Options, metrics, server};
-use crewlet::local::Local;
-use crewlet::runtime::{Applied, Runtime};
-use crewlet::seal::{Key, Keyring};
+use crewlet_state::applied::{Applied, Runtime};
+use crewlet_state::database::Database;
+use crewlet_state::fleet_store::{FleetStore, NodeStore};
+use crewlet_state::seal::{Key, Keyring};
+use crewlet_state::stage::{Part, Stage, Step};
 use engine::env::Env;
-use engine::slots::buckets::Buckets;
-use engine::store::memory::Memory;
+use engine::store::memory::MemoryStore;
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination, Lease};
+use engine::{Acquire, Lease};
 use kit::Wait;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde_json::{Value, json};
@@ -46,9 +46,9 @@ struct Served {
     http: Client,
     api: Api,
     control: Control,
-    store: Coordination<Buckets<Memory>>,
+    store: FleetStore,
     _running: (Task<()>, Task<()>),
-    _presence: Lease<Buckets<Memory>>,
+    _presence: Lease<NodeStore>,
     _dir: TempDir,
 }
 
@@ -89,24 +89,29 @@ impl Served {
         let serve = server::serve(env.clone(), listener, api.router(), std::future::pending(), options);
         let serving = tasks::spawn(serve);
 
-        let options = engine::coordination::Options {
+        let options = engine::coordination::CoordinationOptions {
             node: Some("n1".into()),
             prefix: "t".into(),
             replicas: 1,
             lease_ttl: Duration::from_secs(45),
         };
-        let store = Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap();
-        let version = coordproto::company::VERSION;
+        let store = FleetStore::open(env.clone(), &MemoryStore::new(env.clone()), options).await.unwrap();
+        let version = nodeproto::company::VERSION;
         let about = json!({"roles": ["seats"], "key_ids": ["k1"], "brokers": ["n1"], "company_version": version});
         let Acquire::Held(presence) = store.announce(about).await.unwrap() else {
             panic!("the node is alone");
         };
         let dir = tempfile::tempdir().unwrap();
-        let local = Local::open(&dir.path().join("node.db"), env.clone()).await.unwrap();
+        let local = Database::open(&dir.path().join("node.db"), env.clone()).await.unwrap();
         let material = base64_simd::STANDARD.encode_to_string([7; 32]).into();
         let keyring = Keyring::new(&[Key { id: "k1".into(), material }], None).unwrap();
-        let deps =
-            Dependencies { env: env.clone(), plane: store.clone().into(), local, keyring, runtime: Runtime::default() };
+        let deps = Dependencies {
+            env: env.clone(),
+            fleet_store: store.clone().into(),
+            local,
+            keyring,
+            runtime: Runtime::default(),
+        };
         let options = control::Options { parts: vec![Box::new(NoBad)], ..control::Options::new("n1") };
         let (reconciler, control) = control::new(deps, options);
         let running = tasks::spawn(async move { reconciler.run().await.unwrap() });
@@ -216,8 +221,9 @@ async fn probes_follow_the_node() {
 /// Gives the node a seat host that has not started, and so takes no seats.
 fn withhold_admission(node: &Served) {
     let env = Env::system();
-    let (beat, activity) = (crewlet::seats::watchdog::Beat::new(env.clone()), crewlet::activity::Activity::new(env));
-    node.api.watch_seats(crewlet::http::SeatHost { host: crewlet::seats::Handle::default(), beat, activity });
+    let (beat, activity) =
+        (crewlet_agents::seats::watchdog::Beat::new(env.clone()), crewlet_state::observe::activity::Activity::new(env));
+    node.api.watch_seats(crewlet::http::SeatHost { host: crewlet_agents::seats::Handle::default(), beat, activity });
 }
 
 #[tokio::test]

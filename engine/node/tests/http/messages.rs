@@ -1,7 +1,7 @@
 //! The outcome of a message, the wait for it, and `crewlet seats drop`. No node holds a seat here.
 
-use coordproto::record::delivery::Delivery;
-use coordproto::record::outcome::Outcome;
+use nodeproto::record::delivery::Delivery;
+use nodeproto::record::outcome::Outcome;
 
 use super::cli::run;
 use super::*;

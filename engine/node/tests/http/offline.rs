@@ -20,7 +20,7 @@ async fn document_for_a_stopped_node_is_stored_for_its_start() {
         run_with(args, &[("CREWLET_API", &url), ("XDG_DATA_HOME", data), ("USER", "grace")], input).await
     };
     // The node of `crewlet run` has run before.
-    Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
+    Database::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
     let apply = ["config", "apply", "-"];
     let (exit, output, messages) = run(&apply, "name: one\nroles: {ada: {}}\n").await;
     assert!(exit == 0 && output.contains("node.db") && messages.contains("crewlet run"), "{exit} {output}{messages}");
@@ -33,7 +33,7 @@ async fn document_for_a_stopped_node_is_stored_for_its_start() {
     let (exit, _, messages) = run(&["config", "apply", "-", "--wait"], "name: two\n").await;
     assert!(exit == 4 && messages.contains("no node answers"), "{exit} {messages}");
 
-    let local = Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap();
+    let local = Database::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap();
     let stored = local.revisions(9, 0).await.unwrap();
     assert_eq!((stored.len(), &*stored[0].author, &*stored[0].source), (1, "grace", "import"));
     let (exit, _, messages) = run(&apply, "name: two\n").await;
@@ -46,7 +46,7 @@ async fn secret_for_a_stopped_node_is_sealed_with_its_own_key_or_that_of_its_fil
     let data = dir.path().to_str().unwrap();
     let (_socket, url) = no_node();
     let run = async |args: &[&str]| run_with(args, &[("CREWLET_API", &url), ("XDG_DATA_HOME", data)], "hush").await;
-    Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
+    Database::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
     let (exit, _, messages) = run(&["secrets", "set", "KEY"]).await;
     assert!(exit == 0 && dir.path().join("crewlet/node.db.key").is_file(), "{exit} {messages}");
     std::fs::remove_file(dir.path().join("crewlet/node.db.key")).unwrap();
@@ -61,7 +61,7 @@ async fn secret_for_a_stopped_node_is_sealed_with_its_own_key_or_that_of_its_fil
     std::fs::write(&file, format!("{key}[store]\npath = \"own.db\"\n")).unwrap();
     let (exit, _, messages) = run(&["secrets", "set", "KEY", "--node-file", file.to_str().unwrap()]).await;
     assert!(exit == 0 && messages.contains("crewlet run"), "{exit} {messages}");
-    let local = Local::open(&dir.path().join("own.db"), Env::system()).await.unwrap();
+    let local = Database::open(&dir.path().join("own.db"), Env::system()).await.unwrap();
     let stored = local.secrets().await.unwrap();
     assert!(stored[0].name == "KEY" && !stored[0].sealed.windows(4).any(|part| part == b"hush"));
 }

@@ -1,8 +1,8 @@
 //! What an operator sees of seats at work, and the stop of a node, over HTTP and the command line.
 
-use coordproto::record::brake::{Brake, Ended};
-use engine::slots::table::Change;
+use engine::slots::table::ChangeAnswer;
 use jiff::SignedDuration;
+use nodeproto::record::brake::{Brake, Ended};
 
 use super::cli::run;
 use super::*;
@@ -25,7 +25,7 @@ async fn seat_that_waits_after_crashes_is_explained_and_retried() {
     for process in ["n1:a", "n2:b", "n1:c"] {
         brake.add(Ended { process: process.into(), at: until });
     }
-    assert!(matches!(node.store.brakes().set(&brake, 0).await, Ok(Change::Applied(_))));
+    assert!(matches!(node.store.brakes().set(&brake, 0).await, Ok(ChangeAnswer::Applied(_))));
     assert_eq!(run(&node, &["seats", "pause", "ada", "--why", "it mails"], "").await.0, 0);
     assert_eq!(run(&node, &["seats", "send", "ada", "hello"], "").await.0, 0);
 

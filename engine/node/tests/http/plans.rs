@@ -26,7 +26,7 @@ async fn plan_and_apply_print_warnings_also_for_unchanged_content() {
 #[tokio::test]
 async fn apply_for_a_stopped_node_prints_warnings() {
     let dir = tempfile::tempdir().unwrap();
-    Local::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
+    Database::open(&dir.path().join("crewlet/node.db"), Env::system()).await.unwrap().close().await;
     // It refuses connections for as long as it lives.
     let socket = tokio::net::TcpSocket::new_v4().unwrap();
     socket.bind(([127, 0, 0, 1], 0).into()).unwrap();

@@ -1,6 +1,6 @@
 //! `crewlet secrets` against a running node.
 
-use crewlet::seal::{Key, Keyring};
+use crewlet_state::seal::{Key, Keyring};
 
 use super::cli::{run, run_with};
 use super::*;
@@ -125,7 +125,7 @@ async fn rekey_says_what_it_sealed_and_which_node_stops_it() {
     let done: Value = serde_json::from_str(&output).unwrap_or_else(|_| panic!("{output} {messages}"));
     assert_eq!((exit, done), (0, json!({"key_id": "k1", "sealed": 0, "more": false, "left": []})));
 
-    let crewlet::plane::Plane::Memory(store) = &node.control.deps().plane else { panic!("it is in memory") };
+    let store = &node.control.deps().fleet_store;
     let resource = "node:n2";
     let Acquire::Held(_n2) = store.acquire(resource, Duration::from_secs(45)).await.unwrap() else { panic!("free") };
     let (exit, _, messages) = run(&node, &["secrets", "rekey"], "").await;

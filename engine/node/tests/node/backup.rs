@@ -14,14 +14,15 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use coordproto::backup::frame;
 use coordproto::record::token_base::{self, BaseRecord};
 use coordproto::slot::EPOCHS;
+use crewlet_state::fleet_store::FleetStore;
+use engine::Acquire;
 use engine::env::Env;
 use engine::store::Bucket;
-use engine::{Acquire, Coordination};
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node, ROUTED, text};
+use nodeproto::backup::frame;
 use reqwest::Method;
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ use crate::program;
 
 /// A node on an external NATS, and a library's handle to the same store.
 struct External {
-    store: Coordination,
+    store: FleetStore,
     files: Fleet,
     node: Node,
 }
@@ -42,7 +43,7 @@ impl External {
     }
 
     async fn with_secrets(dir: &Path, secrets: Value) -> External {
-        let store = engine::embedded().lease_ttl(Duration::from_secs(15)).await.unwrap();
+        let store = FleetStore::connect(engine::embedded().lease_ttl(Duration::from_secs(15))).await.unwrap();
         let mut files = Fleet::new(dir, 1);
         files.files[0]["stream"] = json!({"type": "nats", "urls": [store.embedded_url().unwrap()]});
         files.files[0]["secrets"] = secrets;
@@ -86,7 +87,7 @@ async fn epoch(node: &Node) -> u64 {
 }
 
 /// Takes and releases a lease, and returns its fencing token.
-async fn token(store: &Coordination, name: &str) -> u64 {
+async fn token(store: &FleetStore, name: &str) -> u64 {
     let Acquire::Held(lease) = store.acquire(name, Duration::from_secs(10)).await.unwrap() else {
         panic!("{name} is held")
     };
@@ -96,7 +97,7 @@ async fn token(store: &Coordination, name: &str) -> u64 {
 }
 
 /// The bases of the fencing tokens, which every restore changes.
-async fn bases(store: &Coordination) -> Vec<u64> {
+async fn bases(store: &FleetStore) -> Vec<u64> {
     let mut bases = Vec::new();
     for slot in token_base::SLOTS {
         let stored = program::bucket(store, &EPOCHS).get(&token_base::key(slot)).await.unwrap().unwrap();

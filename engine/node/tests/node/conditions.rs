@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use coordproto::key::Key;
 use coordproto::record::lease::LeaseRecord;
+use crewlet_state::fleet_store::FleetStore;
 use engine::store::Bucket;
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node, ROUTED};
@@ -96,7 +97,7 @@ async fn aged_store_has_outcomes_closed_asks_and_released_locks_that_a_node_read
     let dir = tempfile::tempdir().unwrap();
     let node = Fleet::new(dir.path(), 1).start_all().await.remove(0);
     node.apply(&json!({"name": "Acme", "roles": {"s43": {}}})).await;
-    let store = engine::connect_to(node.broker_access("crewlet").unwrap()).await.unwrap();
+    let store = FleetStore::connect(engine::connect_to(node.broker_access("crewlet").unwrap())).await.unwrap();
     let rates =
         PastWork { messages_per_minute: 0.1, asks_per_minute: 0.05, locks_per_minute: 0.1, ..PastWork::default() };
     Box::pin(PastWork { days: 1.0, ..rates }.write(&node.env, &store)).await.unwrap();

@@ -1,6 +1,7 @@
 //! Steps for tests of members that are far apart. The program `far_members` shares them.
 #![cfg(target_os = "linux")]
 
+use crewlet_state::fleet_store::FleetStore;
 use kit::Node;
 use kit::provider::Provider;
 use serde_json::{Value, json};
@@ -36,13 +37,13 @@ pub(crate) async fn works(node: &Node, seat: &str) -> u64 {
 
 /// Stores the outcomes `aged0`, `aged1` and so on.
 pub(crate) async fn store_outcomes(node: &Node, count: u32) {
-    let store = engine::connect_to(node.broker_access("crewlet").unwrap()).await.unwrap();
+    let store = FleetStore::connect(engine::connect_to(node.broker_access("crewlet").unwrap())).await.unwrap();
     let work = PastWork { days: 1.0, messages_per_minute: f64::from(count) / 1440.0, ..PastWork::default() };
     Box::pin(work.write(&node.env, &store)).await.unwrap();
 }
 
 pub(crate) async fn count_outcomes(node: &Node) -> usize {
-    let store = engine::connect_to(node.broker_access("crewlet").unwrap()).await.unwrap();
+    let store = FleetStore::connect(engine::connect_to(node.broker_access("crewlet").unwrap())).await.unwrap();
     let (_, ledger) = store.buckets().iter().find(|(slot, _)| slot.name == "ledger").unwrap();
     let (mut count, mut next) = (0, Some(Default::default()));
     while let Some(cursor) = next {

@@ -6,8 +6,8 @@ mod limits;
 mod saved;
 mod values;
 
-use coordproto::company::Company;
 use crewlet::control::document::{Format, read};
+use nodeproto::company::Company;
 use serde_json::{Value, json};
 
 fn yaml(text: &str) -> Value {

@@ -13,9 +13,9 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use engine::broker::{Lookup, resolve};
+use engine::broker::{BinaryLookup, resolve};
 use engine::env::Env;
-use engine::jetstream::{Jetstream, Options};
+use engine::jetstream::{ConnectionOptions, Jetstream};
 use kit::{Fleet, Node, SOON, free_port, until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
@@ -35,7 +35,7 @@ impl Server {
         let (address, log) = (format!("127.0.0.1:{}", free_port()), dir.join(format!("{name}.log")));
         let file = format!("{name}.conf");
         fs::write(dir.join(&file), format!("server_name: {name}\nlisten: \"{address}\"\n{settings}\n")).unwrap();
-        let mut command = Command::new(resolve(&Lookup::system(), &env).await.unwrap().path);
+        let mut command = Command::new(resolve(&BinaryLookup::system(), &env).await.unwrap().path);
         command.args(["-c", &file]).current_dir(dir).stdin(Stdio::null()).stderr(File::create(&log).unwrap());
         let server =
             Server { child: command.kill_on_drop(true).spawn().unwrap(), log, url: format!("nats://{address}") };
@@ -86,7 +86,7 @@ impl Hub {
 
 /// A connection to the first server, whose requests wait long enough for a busy machine.
 async fn connect(domain: Option<&str>, urls: &[String]) -> Jetstream {
-    let options = Options { request_timeout: SOON, connect_within: SOON, ..Options::named("test") };
+    let options = ConnectionOptions { request_timeout: SOON, connect_within: SOON, ..ConnectionOptions::named("test") };
     let in_order = async_nats::ConnectOptions::new().retain_servers_order();
     Jetstream::connect_in(domain, Env::system(), urls, in_order, options).await.unwrap()
 }

@@ -125,8 +125,8 @@ async fn only_a_complete_backup_sets_its_age_and_a_restore_keeps_it() {
     assert_eq!(old[0].crewlet(&["backup", dir.path().to_str().unwrap()], "").await.0, 3);
     let began = old[0].env.now();
     old[0].must(&["backup", backup.to_str().unwrap()], "").await;
-    let objects = coordproto::backup::frame::split(std::fs::read(backup.join("objects.records")).unwrap().into());
-    assert!(objects.unwrap().iter().all(|(key, _)| key != coordproto::backup::last::KEY));
+    let objects = nodeproto::backup::frame::split(std::fs::read(backup.join("objects.records")).unwrap().into());
+    assert!(objects.unwrap().iter().all(|(key, _)| key != nodeproto::backup::last::KEY));
 
     let is_recent = |page: &Gauges| {
         page.get(BACKUP_AGE).is_some_and(|age| *age <= old[0].env.now().since(began).as_secs_f64() + 1.0)

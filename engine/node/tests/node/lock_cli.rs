@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use coordproto::waiters::Notice;
+use coordproto::waiters::WaiterNotice;
 use engine::env::Env;
 use engine::{Acquire, Coordination};
 use kit::Wait;
@@ -91,7 +91,7 @@ async fn callers_run_in_the_order_of_their_arrival() {
     let by = t.env.now() + Duration::from_secs(60);
     let mut next_waiting = async || loop {
         let notice = t.env.within(by, notices.next()).await.unwrap().unwrap();
-        if let Ok(Notice::Waiting { node, since: Some(_), .. }) = serde_json::from_slice(&notice.payload) {
+        if let Ok(WaiterNotice::Waiting { node, since: Some(_), .. }) = serde_json::from_slice(&notice.payload) {
             break node;
         }
     };
@@ -243,12 +243,13 @@ async fn command_that_ends_leaves_only_its_daemons() {
 async fn steal(t: &Locks, resource: &coordproto::key::Resource) {
     use coordproto::slot::DUTIES;
     use engine::broker::{Access, Tls};
-    use engine::jetstream::{Jetstream, Options};
-    use engine::store::{Bucket, BucketSpec, Store, nats::Nats};
+    use engine::jetstream::{ConnectionOptions, Jetstream};
+    use engine::store::{Bucket, BucketSpec, Store, nats::NatsStore};
     let access = Access::external(&t.url, None::<PathBuf>, Tls::default()).unwrap();
     let base = access.connect_options().await.unwrap();
-    let jetstream = Jetstream::connect(t.env.clone(), access.urls(), base, Options::named("thief")).await.unwrap();
-    let store = Nats::new(jetstream, coordproto::api::requests::Storage::File);
+    let jetstream =
+        Jetstream::connect(t.env.clone(), access.urls(), base, ConnectionOptions::named("thief")).await.unwrap();
+    let store = NatsStore::new(jetstream, coordproto::jetstream::requests::StorageType::File);
     let bucket = store.open(&BucketSpec::of(&DUTIES, "crewlet", Duration::from_secs(45), 1)).await.unwrap();
     assert_eq!(bucket.purge(resource.key(), u64::MAX).await.unwrap(), 1);
 }

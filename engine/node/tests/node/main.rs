@@ -17,6 +17,7 @@ mod live;
 mod lock_cli;
 mod members;
 mod metrics;
+mod node_broker;
 mod node_file;
 mod process;
 mod program;
@@ -24,9 +25,6 @@ mod prometheus;
 mod run;
 mod saved;
 mod sealed;
-#[allow(dead_code, reason = "only the node verifies signatures")]
-#[path = "../../src/inbox/signature.rs"]
-mod signature;
 mod stored;
 mod terminal;
 mod tls;

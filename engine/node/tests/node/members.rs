@@ -8,6 +8,7 @@ mod lost_disks;
 
 use std::time::Duration;
 
+use crewlet_state::fleet_store::FleetStore;
 use kit::{Fleet, Node, ROUTED, free_port};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -25,16 +26,16 @@ async fn restart(fleet: &Fleet, nodes: &mut [Node], index: usize) {
 }
 
 /// A client of the node's own broker.
-async fn client(node: &Node) -> engine::Coordination {
+async fn client(node: &Node) -> FleetStore {
     let url = crate::faults::means::broker_url(node);
-    node.eventually(async || engine::connect(&url).await.map_err(|error| error.to_string())).await
+    node.eventually(async || FleetStore::connect(engine::connect(&url)).await.map_err(|error| error.to_string())).await
 }
 
 /// Waits until every bucket has `count` current replicas, all on these members.
 async fn replicated(node: &Node, count: usize, members: &[&str]) {
     let client = client(node).await;
     node.eventually(async || {
-        let buckets = client.replicas().await.map_err(|error| error.to_string())?;
+        let buckets = client.nats().unwrap().replicas().await.map_err(|error| error.to_string())?;
         assert_eq!(buckets.len(), 24);
         let short = buckets.iter().find(|(_, replicas)| {
             replicas.len() != count
@@ -48,7 +49,7 @@ async fn replicated(node: &Node, count: usize, members: &[&str]) {
 /// Waits until every bucket has a leader, and a write through this node succeeds.
 async fn works(node: &Node) {
     let client = client(node).await;
-    node.eventually(async || client.replicas().await.map_err(|error| error.to_string())).await;
+    node.eventually(async || client.nats().unwrap().replicas().await.map_err(|error| error.to_string())).await;
     node.succeeds(&["secrets", "set", "WRITTEN"], "a value").await;
 }
 

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordproto::slot::{EPOCHS, Slot, days};
+use crewlet_state::fleet_store::{FleetStore, NodeStore};
 use engine::env::Env;
 use engine::lease::{CHECK_LIFETIME, raise_bases};
 use engine::store::nats::NatsBucket;
-use engine::{Budget, Coordination, Shard, Shards};
+use engine::{Budget, Shard, Shards};
 use futures_util::future::select_all;
 use kit::{ROUTED, Wait};
 
@@ -24,7 +25,7 @@ pub(crate) struct Member {
 
 impl Member {
     /// Joins [`GROUP`] with a TTL that outlasts any test.
-    pub(crate) async fn join(store: &Coordination) -> Member {
+    pub(crate) async fn join(store: &FleetStore) -> Member {
         Member::holding_all(store.shards(GROUP, SHARDS).ttl(Duration::from_secs(3600)).await.unwrap()).await
     }
 
@@ -63,29 +64,29 @@ pub(crate) fn assert_all_above(later: &[u64], earlier: &[u64]) {
     assert!(later.iter().min() > earlier.iter().max(), "{later:?} after {earlier:?}");
 }
 
-pub(crate) fn bucket<'a>(store: &'a Coordination, slot: &Slot) -> &'a NatsBucket {
-    &store.buckets().iter().find(|(opened, _)| opened.name == slot.name).unwrap().1
+pub(crate) fn bucket<'a>(store: &'a FleetStore, slot: &Slot) -> &'a NatsBucket {
+    store.nats().unwrap().of(slot)
 }
 
 /// Puts a store's tokens a year ahead of the clock. The clock alone then explains no higher token in another store.
-pub(crate) async fn run_ahead(store: &Coordination) {
+pub(crate) async fn run_ahead(store: &FleetStore) {
     let floor = (store.now() + days(365)).as_microsecond().unsigned_abs();
     raise_bases(bucket(store, &EPOCHS), floor).await.unwrap();
     Env::system().sleep(CHECK_LIFETIME).await;
 }
 
 /// Repeats a call of the budget while its result is unknown.
-async fn with_budget<T>(store: &Coordination, call: impl AsyncFn(Budget) -> Result<T, engine::Error>) -> T {
+async fn with_budget<T>(store: &FleetStore, call: impl AsyncFn(Budget<NodeStore>) -> Result<T, engine::Error>) -> T {
     let attempt = async || call(store.budget(BUDGET.0, BUDGET.1).await?).await;
     Wait::new(&Env::system(), ROUTED).every_ms(200).get(async || attempt().await.map_err(|it| it.to_string())).await
 }
 
 /// Charges the budget, and returns its spend of this month.
-pub(crate) async fn charge(store: &Coordination, tokens: u64) -> u64 {
+pub(crate) async fn charge(store: &FleetStore, tokens: u64) -> u64 {
     with_budget(store, async |budget| budget.charge(tokens).await).await.unwrap().month.spent
 }
 
 /// The budget's spend of this month.
-pub(crate) async fn spent(store: &Coordination) -> u64 {
+pub(crate) async fn spent(store: &FleetStore) -> u64 {
     with_budget(store, async |budget| budget.used().await).await.month.spent
 }

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use engine::broker::{Cluster, Settings, Store};
+use engine::broker::{ClusterOptions, DataLocation, EmbeddedCluster};
 use engine::env::Env;
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node};
@@ -91,7 +91,7 @@ async fn key_of_secret(node: &Node) -> String {
 }
 
 fn key(id: &str) -> Value {
-    json!({"id": id, "material": crewlet::seal::generate().unwrap().material.expose_secret()})
+    json!({"id": id, "material": crewlet_state::seal::generate().unwrap().material.expose_secret()})
 }
 
 /// Those of `words` that a file below `dir` has. The process's output is left out.
@@ -120,7 +120,9 @@ async fn converse(node: &Node, provider: &Provider) -> BTreeSet<&'static str> {
     assert_eq!(send(node, "ada", "m1", "message-word").await, 202);
     shows(node, "/seats/ada/messages/m1", "reply-word").await;
     let hook = node.http.post(format!("{}/webhooks/shop", node.url));
-    let hook = hook.header("X-Signature", crate::signature::sign("signing-word", "webhook-word")).body("webhook-word");
+    let hook = hook
+        .header("X-Signature", crewlet_agents::inbox::signature::sign("signing-word", "webhook-word"))
+        .body("webhook-word");
     assert_eq!(hook.timeout(SOON).send().await.unwrap().status(), 202);
     shows(node, "/seats/ada/log", "webhook-word").await;
     assert_eq!(send(node, "ada", "m2", "refused-word").await, 202);
@@ -171,8 +173,12 @@ async fn plain_records_open_after_the_fleet_begins_to_seal() {
     let (dir, provider) = (tempfile::tempdir().unwrap(), provider().await);
     let mut fleet = Fleet::new(dir.path(), 1);
     fs::create_dir_all(fleet.home(0)).unwrap();
-    let settings = Settings { store: Store::Kept(fleet.home(0).join("nats")), ready_within: SOON, ..Settings::new(1) };
-    let nats = Cluster::start(settings, Env::system()).await.unwrap();
+    let settings = ClusterOptions {
+        store: DataLocation::Kept(fleet.home(0).join("nats")),
+        ready_within: SOON,
+        ..ClusterOptions::new(1)
+    };
+    let nats = EmbeddedCluster::start(settings, Env::system()).await.unwrap();
     fleet.files[0]["stream"] = json!({"type": "nats", "urls": [nats.access().exposed()]});
     fleet.files[0]["coordination"] = json!({"lease_ttl_seconds": 20});
     let node = start(&fleet, 0).await;

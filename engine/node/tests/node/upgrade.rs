@@ -8,6 +8,7 @@ mod programs;
 use std::path::{Path, PathBuf};
 
 use coordproto::record::token_base::BASE_MIN;
+use crewlet_state::fleet_store::FleetStore;
 use kit::{Fleet, Node, ROUTED, text};
 use rustix::process::Signal;
 use serde_json::json;
@@ -27,7 +28,8 @@ async fn run_released_program(node: &Node) {
 
 /// Today's build of that program finds its spend and its lock, and gets its shards with higher tokens.
 async fn program_continues(node: &Node) {
-    let connect = async || engine::connect(broker_url(node)).leases_only().await.map_err(|error| error.to_string());
+    let connect =
+        async || FleetStore::connect(engine::connect(broker_url(node))).await.map_err(|error| error.to_string());
     let store = node.eventually(connect).await;
     assert_eq!(program::spent(&store).await, 2130);
     let lock = node.eventually(async || store.holder("lock:export").await.map_err(|error| error.to_string())).await;

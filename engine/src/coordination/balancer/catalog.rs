@@ -1,18 +1,18 @@
 //! The seats that one process names, and how the placer gets those of another process.
 //!
-//! Uses [`coordproto::company::Placement`]. Tests: `engine/tests/engine/shards.rs`.
+//! Uses [`coordproto::placement::Placement`]. Tests: `engine/tests/engine/shards.rs`.
 
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use coordproto::company::Placement;
+use coordproto::placement::Placement;
 use highway::HighwayHasher;
 
 use super::messages::{CatalogPart, batches};
 
 /// The seats to share.
-pub trait Catalog: Send + Sync {
+pub trait SeatCatalog: Send + Sync {
     /// Orders the catalogs of a fleet. A node gets a seat only if the catalog with the highest epoch places it alike.
     ///
     /// With `None`, each process may hold all seats of its own catalog.
@@ -25,7 +25,7 @@ pub trait Catalog: Send + Sync {
     fn seats(&self) -> Box<dyn Iterator<Item = (&str, &Placement)> + Send + '_>;
 }
 
-impl Catalog for BTreeMap<String, Placement> {
+impl SeatCatalog for BTreeMap<String, Placement> {
     fn epoch(&self) -> Option<u64> {
         None
     }
@@ -40,16 +40,16 @@ impl Catalog for BTreeMap<String, Placement> {
 }
 
 /// A hash of the seats and their placements. It stands for a catalog in messages.
-pub(super) type Digest = u64;
+pub(super) type CatalogDigest = u64;
 
 /// The catalog of this process.
 pub(super) struct OwnCatalog {
-    pub(super) seats: Arc<dyn Catalog>,
-    pub(super) digest: Digest,
+    pub(super) seats: Arc<dyn SeatCatalog>,
+    pub(super) digest: CatalogDigest,
 }
 
 impl OwnCatalog {
-    pub(super) fn new(seats: Arc<dyn Catalog>) -> OwnCatalog {
+    pub(super) fn new(seats: Arc<dyn SeatCatalog>) -> OwnCatalog {
         let mut hasher = HighwayHasher::default();
         for seat in seats.seats() {
             seat.hash(&mut hasher);
@@ -75,7 +75,7 @@ pub(super) struct PartialCatalog {
 
 impl PartialCatalog {
     /// Adds a part, and returns the catalog once it is complete.
-    pub(super) fn add(&mut self, part: CatalogPart) -> Option<Arc<dyn Catalog>> {
+    pub(super) fn add(&mut self, part: CatalogPart) -> Option<Arc<dyn SeatCatalog>> {
         self.parts.insert(part.index, part.seats);
         if self.parts.len() < part.parts {
             return None;

@@ -1,6 +1,6 @@
 //! The claims of a balancer: it takes the offered seats in bursts, and notes their ends.
 //!
-//! Uses `reports`. Tests: `engine/node/src/seats/tests.rs`, `engine/node/src/seats/tests/bursts.rs`, `engine/node/src/seats/tests/scale.rs`.
+//! Uses `reports`. Tests: `engine/node/src/tests/seats.rs`, `engine/node/src/tests/seats/bursts.rs`, `engine/node/src/tests/seats/scale.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,7 +11,7 @@ use crate::coordination::{Acquire, Error, Request};
 use crate::store::Store;
 
 use super::sweep::SWEEP_INTERVAL;
-use super::{BackgroundResult, Balancer, Ended, HeldSeat, Recall, Workload};
+use super::{BackgroundResult, Balancer, HeldSeat, RecallReason, WorkEnd, Workload};
 
 /// How many claims a pass begins with. Each granted claim allows one more, so an outage costs few requests.
 const CLAIMS_MIN: usize = 8;
@@ -22,7 +22,7 @@ const FLEET_CLAIMS_MAX: usize = 2048;
 
 /// The claims that a balancer makes or has planned.
 #[derive(Default)]
-pub(super) struct Claims {
+pub(super) struct SeatClaims {
     /// The seats whose claims have no answer yet, each with the number of its claim.
     pub(super) under_way: BTreeMap<String, u64>,
     /// The offered seats that are claimed next.
@@ -36,23 +36,23 @@ pub(super) struct Claims {
 }
 
 /// A seat, with the answer to its claim.
-type Answer<S> = (String, Result<Acquire<S>, Error>);
+type SeatClaimAnswer<S> = (String, Result<Acquire<S>, Error>);
 
 /// Carries each answer from its burst to the loop, so that no seat waits for a slower claim.
-pub(super) struct Answers<S: Store> {
-    sender: mpsc::UnboundedSender<Answer<S>>,
+pub(super) struct SeatClaimAnswers<S: Store> {
+    sender: mpsc::UnboundedSender<SeatClaimAnswer<S>>,
     /// It has at most one answer for each claim under way.
-    pub(super) receiver: mpsc::UnboundedReceiver<Answer<S>>,
+    pub(super) receiver: mpsc::UnboundedReceiver<SeatClaimAnswer<S>>,
 }
 
-impl<S: Store> Answers<S> {
-    pub(super) fn new() -> Answers<S> {
+impl<S: Store> SeatClaimAnswers<S> {
+    pub(super) fn new() -> SeatClaimAnswers<S> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        Answers { sender, receiver }
+        SeatClaimAnswers { sender, receiver }
     }
 }
 
-impl Claims {
+impl SeatClaims {
     pub(super) fn is_idle(&self) -> bool {
         self.under_way.is_empty() && self.queue.is_empty()
     }
@@ -153,7 +153,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let (state, ended) = self.workload.start(&handle, lease, self.releases.clone(), self.is_leaving);
         // The catalog may have changed during the claim.
         if !self.may_hold(&handle) {
-            self.workload.recall(&state, Recall::Excluded);
+            self.workload.recall(&state, RecallReason::Excluded);
         }
         self.resting.remove(&handle);
         self.hints.note_change(self.env.now());
@@ -161,16 +161,16 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.background.push(Box::pin(async move { BackgroundResult::Ended { seat: handle, ended: ended.await } }));
     }
 
-    pub(super) fn ended(&mut self, handle: String, ended: Ended) {
+    pub(super) fn ended(&mut self, handle: String, ended: WorkEnd) {
         let now = self.env.now();
         self.seats.remove(&handle);
         self.releases.forget(&handle);
         self.hints.note_change(now);
         let rest = match ended {
-            Ended::Released => None,
+            WorkEnd::Released => None,
             // The placer has moved the seat by then, unless the store was away for all. The seat then returns.
-            Ended::Expired => Some(SWEEP_INTERVAL),
-            Ended::Lost | Ended::ByItself => Some(self.fleet.lease_ttl()),
+            WorkEnd::Expired => Some(SWEEP_INTERVAL),
+            WorkEnd::Lost | WorkEnd::ByItself => Some(self.fleet.lease_ttl()),
         };
         if let Some(rest) = rest {
             self.resting.insert(handle.clone(), now + rest);

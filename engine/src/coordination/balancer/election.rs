@@ -2,13 +2,13 @@
 //!
 //! No lease decides this, because a dead placer would then block all moves for a TTL. Two placers only cause refused claims.
 //!
-//! Uses `placer`. Protocol: `docs/internals/shards.md`. Tests: `engine/node/src/seats/tests/placers.rs`.
+//! Uses `placer`. Protocol: `docs/internals/shards.md`. Tests: `engine/node/src/tests/seats/placers.rs`.
 
 use std::time::Duration;
 
-use super::listings::Listings;
-use super::messages::{Message, Messages, PLACER_SUBJECT, PlacerIdentity, SUBJECT};
-use super::placer::{Gathering, Placer};
+use super::listings::PlacerListings;
+use super::messages::{BalancerInbox, BalancerMessage, PLACER_SUBJECT, PlacerIdentity, SUBJECT};
+use super::placer::{Placer, ReportGathering};
 use super::sweep::{SETTLE_TIME, SETTLE_TIME_MAX};
 use super::{Balancer, Workload};
 use crate::env::Instant;
@@ -41,7 +41,7 @@ pub(super) enum OtherNodes {
 
 /// What a balancer knows about the placer.
 #[derive(Default)]
-pub(super) struct Election {
+pub(super) struct PlacerElection {
     /// The last placer that was heard.
     placer: Option<String>,
     /// The term of the last announcement.
@@ -100,13 +100,13 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             tracing::info!(placer, "seat_placer_passed");
         }
         let now = self.env.now();
-        let reports = Messages::new(self.fleet.broadcast().clone(), PLACER_SUBJECT.to_owned());
+        let reports = BalancerInbox::new(self.fleet.broadcast().clone(), PLACER_SUBJECT.to_owned());
         let (lists_at, ends_at) = match others {
             OtherNodes::Expected => (now + REPORTS_WAIT, (life.began + SETTLE_TIME).max(now + REPORTS_WAIT)),
             OtherNodes::Absent => (now, now),
         };
-        let listings = Listings::starting_at(lists_at);
-        let gathering = Gathering { ends_at, ends_by: life.began + SETTLE_TIME_MAX };
+        let listings = PlacerListings::starting_at(lists_at);
+        let gathering = ReportGathering { ends_at, ends_by: life.began + SETTLE_TIME_MAX };
         self.placer = Some(Placer::new(self.env.random(), reports, listings, gathering));
         self.plan_announcement();
         self.report_at(now);
@@ -123,7 +123,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             placer.announce_at = None;
         }
         if let Some(identity) = self.placer_identity() {
-            self.send(SUBJECT.to_owned(), Message::Placer(identity));
+            self.send(SUBJECT.to_owned(), BalancerMessage::Placer(identity));
         }
     }
 
@@ -168,7 +168,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn resign(&mut self) {
         if self.placer.take().is_some() {
             self.election.placer = None;
-            self.send(SUBJECT.to_owned(), Message::Resigned { node: self.fleet.node().to_owned() });
+            self.send(SUBJECT.to_owned(), BalancerMessage::Resigned { node: self.fleet.node().to_owned() });
             self.report_at(self.env.now());
         }
     }

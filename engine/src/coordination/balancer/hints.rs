@@ -2,7 +2,7 @@
 //!
 //! A hint in each claim would need a second write. So a node writes one record when its seats are at rest.
 //!
-//! Uses [`Leases::store_hints`](crate::lease::Leases::store_hints). Tests: `engine/node/src/seats/tests/hints.rs`.
+//! Uses [`Leases::store_hints`](crate::lease::Leases::store_hints). Tests: `engine/node/src/tests/seats/hints.rs`.
 
 use std::time::Duration;
 
@@ -22,11 +22,11 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(DUTY_TTL_MAX.as_secs() / 
 
 /// When a balancer writes its hints next.
 #[derive(Default)]
-pub(super) struct Hints {
+pub(super) struct HintSchedule {
     due: Option<Instant>,
 }
 
-impl Hints {
+impl HintSchedule {
     pub(super) fn note_change(&mut self, now: Instant) {
         self.due = Some(now + SETTLE_TIME);
     }

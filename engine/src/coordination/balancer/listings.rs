@@ -1,6 +1,6 @@
 //! When the placer lists the seats: once at its start, and again while its map is in doubt.
 //!
-//! Uses `map`. Tests: in this file, `engine/node/src/seats/tests/placers.rs`, `engine/node/src/seats/tests/counted.rs`.
+//! Uses `map`. Tests: in this file, `engine/node/src/tests/seats/placers.rs`, `engine/node/src/tests/seats/counted.rs`.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -8,7 +8,7 @@ use std::time::Duration;
 use coordproto::record::lease::node_of;
 use futures_util::future::{TryFutureExt, try_join};
 
-use super::map::{Catalogs, Place, SeatMap, SeatState};
+use super::map::{NodeCatalogs, SeatLocation, SeatMap, SeatState};
 use super::placer::Placer;
 use super::sweep::SWEEP_INTERVAL;
 use super::{BackgroundResult, Balancer, Workload};
@@ -33,8 +33,8 @@ const LISTING_DELAY_AFTER_END: Duration = Duration::from_secs(2);
 const FAILURES_MAX: u32 = 3;
 
 /// The listings of one placer.
-pub(super) struct Listings {
-    under_way: Option<RunningListing>,
+pub(super) struct PlacerListings {
+    under_way: Option<RunningSeatListing>,
     /// When the next one may begin.
     pub(super) next_at: Instant,
     /// Those of the last answer.
@@ -49,22 +49,22 @@ type LeaseEnds = HashMap<String, Instant>;
 
 /// The answer of a listing.
 pub(super) struct ListedSeats {
-    places: HashMap<String, Place>,
+    places: HashMap<String, SeatLocation>,
     lease_ends: LeaseEnds,
 }
 
-struct RunningListing {
+struct RunningSeatListing {
     began: Instant,
     /// The changes that its result may lack, the oldest first.
-    changes: Vec<(String, Place)>,
+    changes: Vec<(String, SeatLocation)>,
 }
 
-impl Listings {
-    pub(super) fn starting_at(first: Instant) -> Listings {
-        Listings { under_way: None, next_at: first, lease_ends: LeaseEnds::new(), in_a_row: 0, failures: 0 }
+impl PlacerListings {
+    pub(super) fn starting_at(first: Instant) -> PlacerListings {
+        PlacerListings { under_way: None, next_at: first, lease_ends: LeaseEnds::new(), in_a_row: 0, failures: 0 }
     }
 
-    pub(super) fn note(&mut self, seat: &str, place: &Place) {
+    pub(super) fn note(&mut self, seat: &str, place: &SeatLocation) {
         if let Some(listing) = &mut self.under_way {
             listing.changes.push((seat.to_owned(), place.clone()));
         }
@@ -128,9 +128,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let mut changes = Vec::new();
         for (node, member) in &placer.members {
             let offered = member.order.iter().flat_map(|open| &open.order.offer);
-            changes.extend(offered.map(|seat| (seat.clone(), Place { node: node.clone(), state: SeatState::Held })));
+            changes.extend(
+                offered.map(|seat| (seat.clone(), SeatLocation { node: node.clone(), state: SeatState::Held })),
+            );
         }
-        placer.listings.under_way = Some(RunningListing { began: now, changes });
+        placer.listings.under_way = Some(RunningSeatListing { began: now, changes });
         let term = placer.term;
         let unhinted = placer.map.is_none().then_some(catalogs);
         let fleet = self.fleet.clone();
@@ -142,7 +144,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn found_seats(&mut self, term: u64, listed: Result<ListedSeats, Error>) {
         let now = self.env.now();
         let Some(placer) = self.placer.as_mut().filter(|placer| placer.term == term) else { return };
-        let Some(RunningListing { began, changes }) = placer.listings.under_way.take() else { return };
+        let Some(RunningSeatListing { began, changes }) = placer.listings.under_way.take() else { return };
         let backoff = Backoff::new(FIRST_PAUSE, SWEEP_INTERVAL).limit(placer.listings.in_a_row);
         let least_pause = (now.since(began) * PAUSE_FACTOR).min(SWEEP_INTERVAL);
         placer.listings.in_a_row += 1;
@@ -179,7 +181,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 }
 
 /// Lists the held seats. Also reads the hints of the other seats of `unhinted`.
-async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<Catalogs>) -> Result<ListedSeats, Error> {
+async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<NodeCatalogs>) -> Result<ListedSeats, Error> {
     let broker_time = fleet.0.leases.broker_time("seat").map_err(Error::from);
     let (leases, broker_time) = try_join(fleet.list("seat"), broker_time).await?;
     let now = fleet.env().now();
@@ -192,7 +194,7 @@ async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<Catalogs
         // The limit keeps a wrong clock from delaying the next listing.
         let end = now + time_left.min(fleet.lease_ttl());
         lease_ends.entry(node.to_owned()).and_modify(|first| *first = end.min(*first)).or_insert(end);
-        places.insert(seat.to_owned(), Place { node: node.to_owned(), state: SeatState::Held });
+        places.insert(seat.to_owned(), SeatLocation { node: node.to_owned(), state: SeatState::Held });
     }
     if let Some(catalogs) = unhinted {
         add_hints(fleet, &catalogs, &mut places).await;
@@ -201,7 +203,11 @@ async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<Catalogs
 }
 
 /// Adds the last holders of the seats that `places` lacks.
-async fn add_hints<S: Store>(fleet: &Coordination<S>, catalogs: &Catalogs, places: &mut HashMap<String, Place>) {
+async fn add_hints<S: Store>(
+    fleet: &Coordination<S>,
+    catalogs: &NodeCatalogs,
+    places: &mut HashMap<String, SeatLocation>,
+) {
     let seats: Vec<&str> = catalogs.by_digest.values().flat_map(|it| it.seats()).map(|(seat, _)| seat).collect();
     if seats.iter().all(|seat| places.contains_key(*seat)) {
         return;
@@ -209,7 +215,7 @@ async fn add_hints<S: Store>(fleet: &Coordination<S>, catalogs: &Catalogs, place
     match fleet.0.leases.hints(&seats).await {
         Ok(hints) => {
             for (seat, node) in hints {
-                places.entry(seat.to_owned()).or_insert(Place { node, state: SeatState::Free });
+                places.entry(seat.to_owned()).or_insert(SeatLocation { node, state: SeatState::Free });
             }
         }
         // Without hints the seats may go to other nodes than before.
@@ -222,24 +228,25 @@ mod tests {
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
-    use coordproto::company::Placement;
+    use coordproto::placement::Placement;
 
-    use super::super::Catalog;
-    use super::super::messages::{Messages, PLACER_SUBJECT};
-    use super::super::placer::Gathering;
+    use super::super::SeatCatalog;
+    use super::super::messages::{BalancerInbox, PLACER_SUBJECT};
+    use super::super::placer::ReportGathering;
     use super::*;
     use crate::env::Env;
-    use crate::store::memory::Memory;
+    use crate::store::memory::MemoryStore;
 
     #[tokio::test(start_paused = true)]
     async fn lease_that_is_listed_at_its_end_is_listed_again_after_the_first_pause() {
         let env = Env::seeded(1);
         let now = env.now();
-        let reports = Messages::new(Memory::new(env).broadcast(), PLACER_SUBJECT.to_owned());
-        let mut placer = Placer::new(1, reports, Listings::starting_at(now), Gathering { ends_at: now, ends_by: now });
-        let catalog: Arc<dyn Catalog> = Arc::new(BTreeMap::from([("s".to_owned(), Placement::default())]));
-        let catalogs = Catalogs { by_digest: BTreeMap::from([(1, catalog)]), newest: None };
-        let place = Place { node: "dead".to_owned(), state: SeatState::Held };
+        let reports = BalancerInbox::new(MemoryStore::new(env).broadcast(), PLACER_SUBJECT.to_owned());
+        let mut placer =
+            Placer::new(1, reports, PlacerListings::starting_at(now), ReportGathering { ends_at: now, ends_by: now });
+        let catalog: Arc<dyn SeatCatalog> = Arc::new(BTreeMap::from([("s".to_owned(), Placement::default())]));
+        let catalogs = NodeCatalogs { by_digest: BTreeMap::from([(1, catalog)]), newest: None };
+        let place = SeatLocation { node: "dead".to_owned(), state: SeatState::Held };
         placer.map = Some(SeatMap::new(catalogs, HashMap::from([("s".to_owned(), place)])));
 
         let three_seconds = Duration::from_secs(3);

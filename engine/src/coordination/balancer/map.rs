@@ -5,13 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use coordproto::company::Placement;
+use coordproto::placement::Placement;
 
-use super::catalog::{Catalog, Digest};
+use super::catalog::{CatalogDigest, SeatCatalog};
 
 /// Where a seat is. The default is a free seat without a hint.
 #[derive(Clone, Default)]
-pub(super) struct Place {
+pub(super) struct SeatLocation {
     /// Its holder, or the last one.
     pub(super) node: String,
     pub(super) state: SeatState,
@@ -29,14 +29,14 @@ pub(super) enum SeatState {
 
 /// The catalogs of the nodes that take seats.
 #[derive(Clone, Default)]
-pub(super) struct Catalogs {
-    pub(super) by_digest: BTreeMap<Digest, Arc<dyn Catalog>>,
-    /// The one with the highest [epoch](Catalog::epoch), which overrules the others.
-    pub(super) newest: Option<Digest>,
+pub(super) struct NodeCatalogs {
+    pub(super) by_digest: BTreeMap<CatalogDigest, Arc<dyn SeatCatalog>>,
+    /// The one with the highest [epoch](SeatCatalog::epoch), which overrules the others.
+    pub(super) newest: Option<CatalogDigest>,
 }
 
-impl PartialEq for Catalogs {
-    fn eq(&self, other: &Catalogs) -> bool {
+impl PartialEq for NodeCatalogs {
+    fn eq(&self, other: &NodeCatalogs) -> bool {
         self.newest == other.newest && self.by_digest.keys().eq(other.by_digest.keys())
     }
 }
@@ -44,13 +44,13 @@ impl PartialEq for Catalogs {
 /// Seats that the same nodes may hold: they have one placement, and the same catalogs name them.
 pub(super) struct SeatClass {
     pub(super) placement: Placement,
-    pub(super) catalogs: Vec<Digest>,
+    pub(super) catalogs: Vec<CatalogDigest>,
     pub(super) size: usize,
-    /// By the node that their [`Place`] names.
+    /// By the node that their [`SeatLocation`] names.
     pub(super) by_node: BTreeMap<String, NodeSeats>,
 }
 
-/// The seats of one class whose [`Place`] names one node.
+/// The seats of one class whose [`SeatLocation`] names one node.
 #[derive(Default)]
 pub(super) struct NodeSeats {
     pub(super) free: BTreeSet<String>,
@@ -74,11 +74,11 @@ impl SeatClass {
         self.by_node.get(node).map_or(0, |seats| seats.held.len())
     }
 
-    fn add(&mut self, seat: &str, place: &Place) {
+    fn add(&mut self, seat: &str, place: &SeatLocation) {
         self.by_node.entry(place.node.clone()).or_default().with_state(place.state).insert(seat.to_owned());
     }
 
-    fn remove(&mut self, seat: &str, place: &Place) {
+    fn remove(&mut self, seat: &str, place: &SeatLocation) {
         let Some(seats) = self.by_node.get_mut(&place.node) else { return };
         seats.with_state(place.state).remove(seat);
         if seats.free.is_empty() && seats.held.is_empty() && seats.recalled.is_empty() {
@@ -89,16 +89,16 @@ impl SeatClass {
 
 #[derive(Default)]
 pub(super) struct SeatMap {
-    pub(super) catalogs: Catalogs,
+    pub(super) catalogs: NodeCatalogs,
     pub(super) classes: Vec<SeatClass>,
     /// By name. It also has held seats that no catalog names.
-    places: HashMap<String, Place>,
+    places: HashMap<String, SeatLocation>,
     /// The index of each named seat's class.
     class_of: HashMap<String, usize>,
 }
 
 impl SeatMap {
-    pub(super) fn new(catalogs: Catalogs, mut places: HashMap<String, Place>) -> SeatMap {
+    pub(super) fn new(catalogs: NodeCatalogs, mut places: HashMap<String, SeatLocation>) -> SeatMap {
         let mut map = SeatMap::default();
         let mut class_indexes = BTreeMap::new();
         let deciding = catalogs.by_digest.iter().filter(|(digest, _)| catalogs.newest.is_none_or(|it| it == **digest));
@@ -107,7 +107,7 @@ impl SeatMap {
                 continue;
             }
             let agreeing = catalogs.by_digest.iter().filter(|(_, catalog)| catalog.placement(seat) == Some(placement));
-            let digests: Vec<Digest> = agreeing.map(|(digest, _)| *digest).collect();
+            let digests: Vec<CatalogDigest> = agreeing.map(|(digest, _)| *digest).collect();
             let index = *class_indexes.entry((placement, digests)).or_insert_with_key(|(_, digests)| {
                 let catalogs = digests.clone();
                 map.classes.push(SeatClass {
@@ -128,25 +128,25 @@ impl SeatMap {
     }
 
     /// Sorts the seats into the classes of other catalogs.
-    pub(super) fn follow(&mut self, catalogs: Catalogs) {
+    pub(super) fn follow(&mut self, catalogs: NodeCatalogs) {
         if self.catalogs != catalogs {
             *self = SeatMap::new(catalogs, std::mem::take(&mut self.places));
         }
     }
 
     /// Replaces the holders with those of a listing. A free seat keeps its last holder, and a recalled one its state.
-    pub(super) fn replace_holders(&mut self, mut listed: HashMap<String, Place>) {
+    pub(super) fn replace_holders(&mut self, mut listed: HashMap<String, SeatLocation>) {
         for (seat, known) in std::mem::take(&mut self.places) {
             match listed.get_mut(&seat) {
                 Some(place) if known.state == SeatState::Recalled && place.node == known.node => *place = known,
                 Some(_) => {}
-                None => drop(listed.insert(seat, Place { state: SeatState::Free, ..known })),
+                None => drop(listed.insert(seat, SeatLocation { state: SeatState::Free, ..known })),
             }
         }
         *self = SeatMap::new(std::mem::take(&mut self.catalogs), listed);
     }
 
-    fn set(&mut self, seat: &str, place: Place) {
+    fn set(&mut self, seat: &str, place: SeatLocation) {
         let Some(class) = self.class_of.get(seat).map(|index| &mut self.classes[*index]) else {
             match place.state {
                 SeatState::Free => self.places.remove(seat),
@@ -162,8 +162,8 @@ impl SeatMap {
     }
 
     /// Notes an offer, a recall or a release. The last two count only for the node that has the seat.
-    pub(super) fn note(&mut self, seat: &str, place: Place) {
-        let is_with_node = |known: &Place| known.node == place.node && known.state != SeatState::Free;
+    pub(super) fn note(&mut self, seat: &str, place: SeatLocation) {
+        let is_with_node = |known: &SeatLocation| known.node == place.node && known.state != SeatState::Free;
         if place.state == SeatState::Held || self.places.get(seat).is_some_and(is_with_node) {
             self.set(seat, place);
         }

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::messages::{NodeStatus, Order};
-use super::plan::{Candidate, Standing};
+use super::messages::{BalancerStatus, PlacerOrder};
+use super::plan::{CandidateNode, NodeStanding};
 use crate::env::Instant;
 
 /// After this many ticks without a report, a node is silent. It reports in each sweep, and again in each tick without a
@@ -38,7 +38,7 @@ pub(super) struct ShortLives {
 
 impl ShortLives {
     /// Notes the end of a node's presence.
-    pub(super) fn note_end(&mut self, id: &str, member: &Member) {
+    pub(super) fn note_end(&mut self, id: &str, member: &ReportingNode) {
         self.by_node.retain(|_, (_, heard_at)| member.heard_at.since(*heard_at) < SHORT_LIFE_MEMORY);
         if member.is_new_taker() {
             let lives = self.by_node.get(id).map_or(0, |(lives, _)| *lives);
@@ -55,8 +55,8 @@ impl ShortLives {
 }
 
 /// A node that reports to this placer.
-pub(super) struct Member {
-    pub(super) status: NodeStatus,
+pub(super) struct ReportingNode {
+    pub(super) status: BalancerStatus,
     /// When its presence began.
     pub(super) joined_at: Instant,
     pub(super) heard_at: Instant,
@@ -70,14 +70,14 @@ pub(super) struct Member {
 
 /// An order that its node has not finished.
 pub(super) struct OpenOrder {
-    pub(super) order: Order,
+    pub(super) order: PlacerOrder,
     silent_ticks: u32,
 }
 
-impl Member {
-    pub(super) fn new(joined_at: Instant, follows_short_lives: bool) -> Member {
-        Member {
-            status: NodeStatus::default(),
+impl ReportingNode {
+    pub(super) fn new(joined_at: Instant, follows_short_lives: bool) -> ReportingNode {
+        ReportingNode {
+            status: BalancerStatus::default(),
             joined_at,
             heard_at: joined_at,
             follows_short_lives,
@@ -87,7 +87,7 @@ impl Member {
         }
     }
 
-    pub(super) fn hear(&mut self, status: NodeStatus, now: Instant) {
+    pub(super) fn hear(&mut self, status: BalancerStatus, now: Instant) {
         if self.status.asks && !status.asks {
             self.stopped_asking_at = Some(now);
         }
@@ -102,7 +102,7 @@ impl Member {
         self.silent_ticks = 0;
     }
 
-    pub(super) fn begin_order(&mut self, order: Order) {
+    pub(super) fn begin_order(&mut self, order: PlacerOrder) {
         self.order = Some(OpenOrder { order, silent_ticks: 0 });
     }
 
@@ -117,7 +117,7 @@ impl Member {
     }
 
     /// Returns the node's order if the node has just become silent.
-    pub(super) fn tick(&mut self) -> Option<Order> {
+    pub(super) fn tick(&mut self) -> Option<PlacerOrder> {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         let open = self.order.as_mut()?;
         open.silent_ticks += 1;
@@ -138,16 +138,16 @@ impl Member {
         has_asked && self.status.is_newcomer && !self.status.about.withdrawn
     }
 
-    fn standing(&self, now: Instant, gathered_at: Instant, new_takers_heard_at: Option<Instant>) -> Standing {
+    fn standing(&self, now: Instant, gathered_at: Instant, new_takers_heard_at: Option<Instant>) -> NodeStanding {
         let follows_silent_taker = new_takers_heard_at.is_some_and(|heard_at| heard_at < self.joined_at);
         let is_on_probation = self.status.is_newcomer && (follows_silent_taker || self.follows_short_lives);
         if self.status.asks {
-            return if is_on_probation { Standing::OnProbation } else { Standing::Taking };
+            return if is_on_probation { NodeStanding::OnProbation } else { NodeStanding::Taking };
         }
         // A later newcomer is not expected. Otherwise a crash loop would delay every move.
         let started_with_placer = (self.joined_at <= gathered_at).then_some(gathered_at);
         let is_expected = self.stopped_asking_at.or(started_with_placer).is_some_and(|since| now < since + PATIENCE);
-        if is_expected && !is_on_probation { Standing::Expected } else { Standing::Idle }
+        if is_expected && !is_on_probation { NodeStanding::Expected } else { NodeStanding::Idle }
     }
 }
 
@@ -159,10 +159,14 @@ impl OpenOrder {
 }
 
 /// The live nodes, in the order of their ids. The placer has waited for nodes until `gathered_at`.
-pub(super) fn candidates(members: &BTreeMap<String, Member>, now: Instant, gathered_at: Instant) -> Vec<Candidate<'_>> {
+pub(super) fn candidates(
+    members: &BTreeMap<String, ReportingNode>,
+    now: Instant,
+    gathered_at: Instant,
+) -> Vec<CandidateNode<'_>> {
     let new_takers_heard_at = members.values().filter(|it| it.is_new_taker()).map(|it| it.heard_at).min();
     let live = members.iter().filter(|(_, member)| member.is_live());
-    live.map(|(id, member)| Candidate {
+    live.map(|(id, member)| CandidateNode {
         id,
         status: &member.status,
         standing: member.standing(now, gathered_at, new_takers_heard_at),

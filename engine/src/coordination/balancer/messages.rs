@@ -1,18 +1,17 @@
 //! The messages between the balancers of a fleet. Any of them may be lost.
 //!
-//! Uses the fleet's broadcast. Tests: `engine/node/src/seats/tests/placers.rs`.
+//! Uses the fleet's broadcast. Tests: `engine/node/src/tests/seats/placers.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::time::Duration;
 
-use coordproto::company::Placement;
 use coordproto::lease::KnownVersion;
-use coordproto::placement::Node;
+use coordproto::placement::{Placement, PlacementNode};
 use serde::{Deserialize, Serialize};
 
-use super::catalog::Digest;
-use crate::broadcast::{Broadcast, Listener, Message as Received};
+use super::catalog::CatalogDigest;
+use crate::broadcast::{Broadcast, BroadcastListener, BroadcastMessage};
 use crate::env::Env;
 
 /// The subject of messages to every balancer. Each balancer also has a subject below it.
@@ -31,19 +30,19 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// A message of a balancer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "about", rename_all = "lowercase")]
-pub(super) enum Message {
+pub(super) enum BalancerMessage {
     /// From the placer to all, when it begins and in each sweep.
     Placer(PlacerIdentity),
     /// To all: this node places no seats any more.
     Resigned { node: String },
-    /// To the placer, which answers at once with a [`Receipt`].
-    Report(Box<Report>),
+    /// To the placer, which answers at once with a [`ReportReceipt`].
+    Report(Box<NodeReport>),
     /// To the placer, which has asked for it.
     Catalog(CatalogPart),
     /// From the placer to one node.
-    Receipt(Receipt),
-    /// From the placer to one node, which confirms it in a [`Report`].
-    Order(Order),
+    Receipt(ReportReceipt),
+    /// From the placer to one node, which confirms it in a [`NodeReport`].
+    Order(PlacerOrder),
 }
 
 /// What a placer says about itself.
@@ -63,9 +62,9 @@ pub(super) type KnownReleases = BTreeMap<String, KnownVersion>;
 
 /// The state of a node, and what has changed since its last report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Report {
+pub(super) struct NodeReport {
     pub(super) node: String,
-    pub(super) status: NodeStatus,
+    pub(super) status: BalancerStatus,
     /// For how long it has had its presence.
     pub(super) age: Duration,
     /// The seats that it has released or lost, or was offered and has not claimed.
@@ -81,15 +80,15 @@ pub(super) struct Report {
 
 /// What the placer has to know about a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct NodeStatus {
+pub(super) struct BalancerStatus {
     /// The fencing token of its last presence. Another token means another life of the node.
     pub(super) token: Option<u64>,
-    pub(super) about: Node,
+    pub(super) about: PlacementNode,
     /// Whether it would claim an offered seat now.
     pub(super) asks: bool,
     /// Whether it has had its presence for less than a TTL.
     pub(super) is_newcomer: bool,
-    pub(super) catalog: Option<Digest>,
+    pub(super) catalog: Option<CatalogDigest>,
     pub(super) epoch: Option<u64>,
     /// How many seats it holds.
     pub(super) held: usize,
@@ -107,7 +106,7 @@ pub(super) struct NodeStatus {
 /// Some seats of a catalog.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CatalogPart {
-    pub(super) digest: Digest,
+    pub(super) digest: CatalogDigest,
     pub(super) index: usize,
     /// How many parts the catalog has.
     pub(super) parts: usize,
@@ -116,7 +115,7 @@ pub(super) struct CatalogPart {
 
 /// Shows a node that a placer has its report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Receipt {
+pub(super) struct ReportReceipt {
     pub(super) placer: PlacerIdentity,
     /// Whether the placer lacks the node's catalog.
     pub(super) wants_catalog: bool,
@@ -124,7 +123,7 @@ pub(super) struct Receipt {
 
 /// What a node should claim and recall. An empty order asks whether the node still lives.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Order {
+pub(super) struct PlacerOrder {
     pub(super) number: u64,
     /// Seats that seem to be free. The placer offers each to one node.
     pub(super) offer: Vec<String>,
@@ -176,7 +175,7 @@ pub(super) fn batches<T>(items: impl IntoIterator<Item = T>, name_of: impl Fn(&T
     batches
 }
 
-impl Message {
+impl BalancerMessage {
     fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("it has a JSON form")
     }
@@ -200,26 +199,30 @@ pub(super) fn subject_of(node: &str) -> String {
 /// Speaks for a node that has died, and whose seats are released. It may have been the placer.
 pub async fn announce_end(env: &Env, broadcast: &Broadcast, node: &str) {
     // The placer finds the seats with a listing, because this count contradicts its map.
-    let status = NodeStatus { about: Node { withdrawn: true, ..Node::default() }, held: 0, ..NodeStatus::default() };
-    let report = Report { node: node.to_owned(), status, ..Report::default() };
-    Message::Report(Box::new(report)).send(env, broadcast, PLACER_SUBJECT).await;
-    Message::Resigned { node: node.to_owned() }.send(env, broadcast, SUBJECT).await;
+    let status = BalancerStatus {
+        about: PlacementNode { withdrawn: true, ..PlacementNode::default() },
+        held: 0,
+        ..BalancerStatus::default()
+    };
+    let report = NodeReport { node: node.to_owned(), status, ..NodeReport::default() };
+    BalancerMessage::Report(Box::new(report)).send(env, broadcast, PLACER_SUBJECT).await;
+    BalancerMessage::Resigned { node: node.to_owned() }.send(env, broadcast, SUBJECT).await;
 }
 
 /// Receives the messages of the other balancers.
-pub(super) struct Messages {
+pub(super) struct BalancerInbox {
     broadcast: Broadcast,
     subject: String,
-    listener: Option<Listener>,
+    listener: Option<BroadcastListener>,
 }
 
-impl Messages {
-    pub(super) fn new(broadcast: Broadcast, subject: String) -> Messages {
-        Messages { broadcast, subject, listener: None }
+impl BalancerInbox {
+    pub(super) fn new(broadcast: Broadcast, subject: String) -> BalancerInbox {
+        BalancerInbox { broadcast, subject, listener: None }
     }
 
     /// The next message. After a failure it waits: the caller calls again at its next tick.
-    pub(super) async fn next(&mut self) -> Received {
+    pub(super) async fn next(&mut self) -> BroadcastMessage {
         if self.listener.is_none() {
             self.listener = self.broadcast.listen(&self.subject).await.ok();
         }

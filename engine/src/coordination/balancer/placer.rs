@@ -3,17 +3,17 @@
 //! It stores nothing. A new placer gets the nodes from their reports, and the holders from one listing.
 //!
 //! Uses `members`, `plan` and `listings`. Protocol: `docs/internals/shards.md`. Tests:
-//! `engine/node/src/seats/tests/placers.rs`, `engine/node/src/seats/tests/counted.rs`.
+//! `engine/node/src/tests/seats/placers.rs`, `engine/node/src/tests/seats/counted.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::catalog::{Catalog, Digest, OwnCatalog, PartialCatalog};
-use super::listings::Listings;
-use super::map::{Catalogs, Place, SeatMap, SeatState};
-use super::members::{Member, PATIENCE, ShortLives, candidates};
-use super::messages::{CatalogPart, Message, Messages, Order, Receipt, Report};
+use super::catalog::{CatalogDigest, OwnCatalog, PartialCatalog, SeatCatalog};
+use super::listings::PlacerListings;
+use super::map::{NodeCatalogs, SeatLocation, SeatMap, SeatState};
+use super::members::{PATIENCE, ReportingNode, ShortLives, candidates};
+use super::messages::{BalancerInbox, BalancerMessage, CatalogPart, NodeReport, PlacerOrder, ReportReceipt};
 use super::plan::{PlanRules, plan};
 use super::{Balancer, TICK, Workload};
 use crate::env::Instant;
@@ -28,30 +28,30 @@ const WAIT_AFTER_JOIN: Duration = Duration::from_secs(1);
 /// What a balancer knows while it is the placer.
 pub(super) struct Placer {
     pub(super) term: u64,
-    pub(super) reports: Messages,
-    pub(super) members: BTreeMap<String, Member>,
+    pub(super) reports: BalancerInbox,
+    pub(super) members: BTreeMap<String, ReportingNode>,
     short_lives: ShortLives,
     /// The catalogs of the members, and those that are on their way.
-    catalogs: BTreeMap<Digest, Arc<dyn Catalog>>,
-    requested: BTreeMap<Digest, RequestedCatalog>,
+    catalogs: BTreeMap<CatalogDigest, Arc<dyn SeatCatalog>>,
+    requested: BTreeMap<CatalogDigest, RequestedCatalog>,
     /// The time of the last plan for which the nodes had one catalog. There is a plan in each tick.
     catalogs_agreed_at: Option<Instant>,
     /// `None` until the first listing has ended.
     pub(super) map: Option<SeatMap>,
-    pub(super) listings: Listings,
-    gathering: Gathering,
+    pub(super) listings: PlacerListings,
+    gathering: ReportGathering,
     pub(super) plan_at: Option<Instant>,
     pub(super) announce_at: Option<Instant>,
 }
 
 /// The wait of a new placer for the other nodes. It gives no order meanwhile.
-pub(super) struct Gathering {
+pub(super) struct ReportGathering {
     pub(super) ends_at: Instant,
     /// How far joins can delay the end.
     pub(super) ends_by: Instant,
 }
 
-impl Gathering {
+impl ReportGathering {
     /// When the placer stopped to expect further nodes. That is long ago for one that has replaced another: the free seats
     /// have waited for it already.
     fn started_at(&self) -> Instant {
@@ -71,7 +71,12 @@ struct RequestedCatalog {
 }
 
 impl Placer {
-    pub(super) fn new(term: u64, reports: Messages, listings: Listings, gathering: Gathering) -> Placer {
+    pub(super) fn new(
+        term: u64,
+        reports: BalancerInbox,
+        listings: PlacerListings,
+        gathering: ReportGathering,
+    ) -> Placer {
         Placer {
             term,
             reports,
@@ -91,7 +96,7 @@ impl Placer {
     /// Notes that a node was offered these seats, has recalled them, or has returned them.
     pub(super) fn note(&mut self, node: &str, seats: &[String], state: SeatState) {
         for seat in seats {
-            let place = Place { node: node.to_owned(), state };
+            let place = SeatLocation { node: node.to_owned(), state };
             self.listings.note(seat, &place);
             if let Some(map) = &mut self.map {
                 map.note(seat, place);
@@ -113,13 +118,13 @@ impl Placer {
         for (id, ended) in self.members.extract_if(.., |id, member| !present.contains(id) && !member.is_live()) {
             self.short_lives.note_end(&id, &ended);
         }
-        let named: BTreeSet<Digest> = self.members.values().filter_map(|member| member.status.catalog).collect();
+        let named: BTreeSet<CatalogDigest> = self.members.values().filter_map(|member| member.status.catalog).collect();
         self.catalogs.retain(|digest, _| named.contains(digest));
         self.requested.retain(|digest, _| named.contains(digest));
     }
 
     /// Whether a node should send this catalog. Of many nodes with the same one, only one in each tick does.
-    fn requests_catalog(&mut self, digest: Digest, own: Option<&OwnCatalog>, now: Instant) -> bool {
+    fn requests_catalog(&mut self, digest: CatalogDigest, own: Option<&OwnCatalog>, now: Instant) -> bool {
         if let Some(own) = own.filter(|own| own.digest == digest) {
             self.catalogs.insert(digest, own.seats.clone());
         }
@@ -132,17 +137,19 @@ impl Placer {
     }
 
     /// The known catalogs of the nodes that may take seats.
-    pub(super) fn live_catalogs(&self) -> Catalogs {
+    pub(super) fn live_catalogs(&self) -> NodeCatalogs {
         let mut by_digest = BTreeMap::new();
         let mut newest = None;
-        for Member { status, .. } in self.members.values().filter(|it| it.is_live() && !it.status.about.withdrawn) {
+        for ReportingNode { status, .. } in
+            self.members.values().filter(|it| it.is_live() && !it.status.about.withdrawn)
+        {
             let Some((digest, catalog)) = status.catalog.and_then(|it| self.catalogs.get_key_value(&it)) else {
                 continue;
             };
             by_digest.insert(*digest, catalog.clone());
             newest = newest.max(status.epoch.map(|epoch| (epoch, *digest)));
         }
-        Catalogs { by_digest, newest: newest.map(|(_, digest)| digest) }
+        NodeCatalogs { by_digest, newest: newest.map(|(_, digest)| digest) }
     }
 
     /// Whether some order is open, or a plan is due.
@@ -151,7 +158,7 @@ impl Placer {
     }
 
     /// The orders for the nodes, as far as the map allows.
-    fn orders(&mut self, now: Instant, rotation: u64) -> BTreeMap<String, Order> {
+    fn orders(&mut self, now: Instant, rotation: u64) -> BTreeMap<String, PlacerOrder> {
         let catalogs = self.live_catalogs();
         let catalogs_differ = catalogs.by_digest.len() > 1;
         if !catalogs_differ {
@@ -160,7 +167,8 @@ impl Placer {
         let started_at = self.gathering.started_at();
         let Some(map) = &mut self.map else { return BTreeMap::new() };
         map.follow(catalogs);
-        let is_recalling = |member: &Member| member.unconfirmed_order().is_some_and(|it| !it.order.recalls.is_empty());
+        let is_recalling =
+            |member: &ReportingNode| member.unconfirmed_order().is_some_and(|it| !it.order.recalls.is_empty());
         let rules = PlanRules {
             awaits_catalogs: catalogs_differ && now < self.catalogs_agreed_at.unwrap_or(started_at) + PATIENCE,
             // Until then, the map would count seats that are about to move.
@@ -172,8 +180,8 @@ impl Placer {
 }
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
-    pub(super) fn take_report(&mut self, report: Report) {
-        let Report { node, status, age, returned, releases, recalled } = report;
+    pub(super) fn take_report(&mut self, report: NodeReport) {
+        let NodeReport { node, status, age, returned, releases, recalled } = report;
         let Some(identity) = self.placer_identity() else { return };
         self.note_releases(releases);
         let now = self.env.now();
@@ -189,7 +197,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             if let Some(ended) = placer.members.remove(&node) {
                 placer.short_lives.note_end(&node, &ended);
             }
-            let member = Member::new(joined_at, placer.short_lives.is_crash_loop(&node, now));
+            let member = ReportingNode::new(joined_at, placer.short_lives.is_crash_loop(&node, now));
             placer.members.insert(node.clone(), member);
         }
         let Some(member) = placer.members.get_mut(&node) else { return };
@@ -198,7 +206,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if is_news {
             placer.plan_by(now + PLAN_DELAY);
         }
-        self.send_to(&node, Message::Receipt(Receipt { placer: identity, wants_catalog }));
+        self.send_to(&node, BalancerMessage::Receipt(ReportReceipt { placer: identity, wants_catalog }));
     }
 
     pub(super) fn take_catalog_part(&mut self, part: CatalogPart) {
@@ -234,11 +242,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             placer.note(&node, &order.offer, SeatState::Free);
         }
         for (node, order) in repeated {
-            self.send_to(&node, Message::Order(order));
+            self.send_to(&node, BalancerMessage::Order(order));
         }
         self.place();
         for node in unheard {
-            self.send_order(&node, Order::default());
+            self.send_order(&node, PlacerOrder::default());
         }
     }
 
@@ -264,13 +272,13 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     /// Sends an order, unless the node works on one.
-    fn send_order(&mut self, node: &str, mut order: Order) {
+    fn send_order(&mut self, node: &str, mut order: PlacerOrder) {
         order.number = self.env.random();
         order.releases = self.pass_on_releases(&order.offer);
         let Some(placer) = &mut self.placer else { return };
         let Some(member) = placer.members.get_mut(node).filter(|member| member.order.is_none()) else { return };
         member.begin_order(order.clone());
         placer.note(node, &order.offer, SeatState::Held);
-        self.send_to(node, Message::Order(order));
+        self.send_to(node, BalancerMessage::Order(order));
     }
 }

@@ -8,17 +8,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
 
-use coordproto::company::Placement;
-use coordproto::placement::{Load, obstacle, shares};
+use coordproto::placement::{NodeLoad, Placement, obstacle, shares};
 
 use super::map::{SeatClass, SeatMap};
-use super::messages::{ListSize, NodeStatus, Order, RecallOrder};
+use super::messages::{BalancerStatus, ListSize, PlacerOrder, RecallOrder};
 
 /// A live node, as the placer judges it.
-pub(super) struct Candidate<'a> {
+pub(super) struct CandidateNode<'a> {
     pub(super) id: &'a str,
-    pub(super) status: &'a NodeStatus,
-    pub(super) standing: Standing,
+    pub(super) status: &'a BalancerStatus,
+    pub(super) standing: NodeStanding,
     /// Whether it has reported just now. Seats are recalled only for such a node.
     pub(super) is_fresh: bool,
     /// Whether it works on an order, and gets no other yet.
@@ -26,7 +25,7 @@ pub(super) struct Candidate<'a> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum NodeStanding {
     /// It has a share, and claims what it is offered.
     Taking,
     /// It will probably ask within seconds, so its share of the free seats waits for it.
@@ -48,12 +47,12 @@ pub(super) struct PlanRules {
 }
 
 /// The orders, by node.
-pub(super) fn plan(map: &SeatMap, candidates: &[Candidate<'_>], rules: PlanRules) -> BTreeMap<String, Order> {
+pub(super) fn plan(map: &SeatMap, candidates: &[CandidateNode<'_>], rules: PlanRules) -> BTreeMap<String, PlacerOrder> {
     let mut classes: Vec<_> = map.classes.iter().map(|class| (class, sharers_of(class, candidates))).collect();
     // Seats with few possible holders go first, and the others even out the loads.
     classes.sort_by_key(|(_, sharers)| sharers.len());
 
-    let mut planner = Planner::new(map, candidates, rules);
+    let mut planner = MovePlanner::new(map, candidates, rules);
     for (class, sharers) in classes {
         let is_disputed = class.catalogs.len() < map.catalogs.by_digest.len();
         if sharers.is_empty() || is_disputed && rules.awaits_catalogs {
@@ -73,25 +72,25 @@ pub(super) fn plan(map: &SeatMap, candidates: &[Candidate<'_>], rules: PlanRules
     drafts.map(|(node, draft)| (candidates[node].id.to_owned(), draft.order)).collect()
 }
 
-/// The index of a [`Candidate`].
+/// The index of a [`CandidateNode`].
 type NodeIndex = usize;
 
 /// The nodes that share a class.
-fn sharers_of(class: &SeatClass, candidates: &[Candidate<'_>]) -> Vec<NodeIndex> {
-    let with_standing = |standings: &[Standing]| {
-        let may_hold = |Candidate { id, status, standing, .. }: &Candidate<'_>| {
+fn sharers_of(class: &SeatClass, candidates: &[CandidateNode<'_>]) -> Vec<NodeIndex> {
+    let with_standing = |standings: &[NodeStanding]| {
+        let may_hold = |CandidateNode { id, status, standing, .. }: &CandidateNode<'_>| {
             standings.contains(standing)
                 && status.catalog.is_some_and(|digest| class.catalogs.contains(&digest))
                 && obstacle(&class.placement, id, &status.about).is_none()
         };
         Vec::from_iter((0..candidates.len()).filter(|node| may_hold(&candidates[*node])))
     };
-    let trusted = with_standing(&[Standing::Taking, Standing::Expected]);
-    if trusted.is_empty() { with_standing(&[Standing::OnProbation]) } else { trusted }
+    let trusted = with_standing(&[NodeStanding::Taking, NodeStanding::Expected]);
+    if trusted.is_empty() { with_standing(&[NodeStanding::OnProbation]) } else { trusted }
 }
 
 /// How many seats of a class a node lacks. It is negative above the node's share.
-struct Room {
+struct MissingSeats {
     node: NodeIndex,
     seats: isize,
 }
@@ -99,14 +98,14 @@ struct Room {
 /// An order, and the sizes of its lists.
 #[derive(Default)]
 struct OrderDraft {
-    order: Order,
+    order: PlacerOrder,
     offered: ListSize,
     recallable: ListSize,
     recalls: usize,
 }
 
-struct Planner<'a> {
-    candidates: &'a [Candidate<'a>],
+struct MovePlanner<'a> {
+    candidates: &'a [CandidateNode<'a>],
     index_of: HashMap<&'a str, NodeIndex>,
     rotation: u64,
     /// The seats of one placement that a node holds. For the classes that are planned, its share counts instead.
@@ -116,8 +115,8 @@ struct Planner<'a> {
     drafts: BTreeMap<NodeIndex, OrderDraft>,
 }
 
-impl<'a> Planner<'a> {
-    fn new(map: &'a SeatMap, candidates: &'a [Candidate<'a>], rules: PlanRules) -> Planner<'a> {
+impl<'a> MovePlanner<'a> {
+    fn new(map: &'a SeatMap, candidates: &'a [CandidateNode<'a>], rules: PlanRules) -> MovePlanner<'a> {
         let index_of: HashMap<&str, NodeIndex> = candidates.iter().map(|it| it.id).zip(0..).collect();
         let mut loads = HashMap::new();
         for class in &map.classes {
@@ -128,11 +127,11 @@ impl<'a> Planner<'a> {
             }
         }
         let totals = vec![0; candidates.len()];
-        Planner { candidates, index_of, rotation: rules.rotation, loads, totals, drafts: BTreeMap::new() }
+        MovePlanner { candidates, index_of, rotation: rules.rotation, loads, totals, drafts: BTreeMap::new() }
     }
 
     /// Computes the shares of a class.
-    fn rooms(&mut self, class: &'a SeatClass, sharers: &[NodeIndex]) -> Vec<Room> {
+    fn rooms(&mut self, class: &'a SeatClass, sharers: &[NodeIndex]) -> Vec<MissingSeats> {
         let mut sharers = sharers.to_vec();
         let first = (self.rotation % sharers.len() as u64) as usize;
         sharers.rotate_left(first);
@@ -140,23 +139,23 @@ impl<'a> Planner<'a> {
         let load_of = |node: &NodeIndex| {
             let held = class.held_by(self.candidates[*node].id);
             let of_placement = self.loads.get(&(&class.placement, *node)).copied().unwrap_or(0);
-            Load { held, other: of_placement - held }
+            NodeLoad { held, other: of_placement - held }
         };
-        let loads: Vec<Load> = sharers.iter().map(load_of).collect();
+        let loads: Vec<NodeLoad> = sharers.iter().map(load_of).collect();
 
         let mut rooms = Vec::with_capacity(sharers.len());
         for ((node, share), load) in sharers.into_iter().zip(shares(class.size, &loads)).zip(&loads) {
             self.loads.insert((&class.placement, node), load.other + share);
             self.totals[node] += share;
-            rooms.push(Room { node, seats: share.cast_signed() - load.held.cast_signed() });
+            rooms.push(MissingSeats { node, seats: share.cast_signed() - load.held.cast_signed() });
         }
         rooms
     }
 
     /// Recalls the seats of withdrawn nodes, if another node can take them.
-    fn recall_withdrawn(&mut self, class: &SeatClass, rooms: &[Room]) {
+    fn recall_withdrawn(&mut self, class: &SeatClass, rooms: &[MissingSeats]) {
         let candidates = self.candidates;
-        if rooms.iter().all(|room| candidates[room.node].standing == Standing::Expected) {
+        if rooms.iter().all(|room| candidates[room.node].standing == NodeStanding::Expected) {
             return;
         }
         for (id, seats) in &class.by_node {
@@ -167,14 +166,15 @@ impl<'a> Planner<'a> {
     }
 
     /// Recalls the surplus that the nodes below their share ask for now.
-    fn recall_surplus(&mut self, class: &SeatClass, rooms: &[Room]) {
+    fn recall_surplus(&mut self, class: &SeatClass, rooms: &[MissingSeats]) {
         let candidates = self.candidates;
-        let is_taking = |room: &&Room| candidates[room.node].standing != Standing::Expected;
+        let is_taking = |room: &&MissingSeats| candidates[room.node].standing != NodeStanding::Expected;
         // The seats that no sharer keeps will be free without a recall.
         let coming: isize = rooms.iter().map(|room| room.seats).sum();
         // A node that has just dropped or lost a seat would probably do so again.
         let lacking = rooms.iter().filter(is_taking).filter(|room| room.seats > 0);
-        let lacking: Vec<&Room> = lacking.filter(|room| candidates[room.node].status.resting.is_empty()).collect();
+        let lacking: Vec<&MissingSeats> =
+            lacking.filter(|room| candidates[room.node].status.resting.is_empty()).collect();
         if lacking.iter().map(|room| room.seats).sum::<isize>() <= coming {
             return;
         }
@@ -186,7 +186,7 @@ impl<'a> Planner<'a> {
                 self.drafts.entry(room.node).or_default();
             }
         }
-        let mut above: Vec<&Room> = rooms.iter().filter(|room| room.seats < 0).collect();
+        let mut above: Vec<&MissingSeats> = rooms.iter().filter(|room| room.seats < 0).collect();
         above.sort_by_key(|room| room.seats);
         for room in above {
             let count = wanted.min(-room.seats);
@@ -199,7 +199,7 @@ impl<'a> Planner<'a> {
     }
 
     fn recall_from(&mut self, node: NodeIndex, class: &SeatClass, count: usize) {
-        let Candidate { id, status, .. } = &self.candidates[node];
+        let CandidateNode { id, status, .. } = &self.candidates[node];
         let recalls = self.drafts.get(&node).map_or(0, |draft| draft.recalls);
         let count = count.min(status.recalls_left - recalls);
         let Some(seats) = class.by_node.get(*id).filter(|_| count > 0) else { return };
@@ -211,7 +211,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Gives out the free seats: first to their last holders, and then each to the node that lacks the most.
-    fn offer(&mut self, class: &SeatClass, rooms: &mut [Room]) {
+    fn offer(&mut self, class: &SeatClass, rooms: &mut [MissingSeats]) {
         if class.by_node.values().all(|seats| seats.free.is_empty()) {
             return;
         }
@@ -224,7 +224,7 @@ impl<'a> Planner<'a> {
             for seat in &seats.free {
                 let room = if resting.contains(seat) {
                     // Another node tries, even above its share.
-                    let has_not_failed = |room: &Room| !candidates[room.node].status.resting.contains(seat);
+                    let has_not_failed = |room: &MissingSeats| !candidates[room.node].status.resting.contains(seat);
                     rooms.iter_mut().max_by_key(|room| (has_not_failed(room), room.seats))
                 } else {
                     room_of.get(last_holder.as_str()).map(|index| &mut rooms[*index]).filter(|room| room.seats > 0)
@@ -246,10 +246,10 @@ impl<'a> Planner<'a> {
     }
 
     /// The seat stays free for a later plan if the node cannot take it yet.
-    fn offer_to(&mut self, room: &mut Room, seat: &str) {
+    fn offer_to(&mut self, room: &mut MissingSeats, seat: &str) {
         room.seats -= 1;
         let candidate = &self.candidates[room.node];
-        if candidate.standing == Standing::Expected || candidate.is_busy {
+        if candidate.standing == NodeStanding::Expected || candidate.is_busy {
             return;
         }
         let draft = self.drafts.entry(room.node).or_default();

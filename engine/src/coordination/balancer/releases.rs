@@ -1,6 +1,6 @@
 //! Releases the leases of seats that end together, in bursts.
 //!
-//! Uses [`crate::bursts`]. Tests: `engine/node/src/seats/tests/bursts.rs`.
+//! Uses [`crate::bursts`]. Tests: `engine/node/src/tests/seats/bursts.rs`.
 
 use std::collections::HashSet;
 
@@ -15,7 +15,7 @@ use crate::store::Store;
 const RELEASES_MAX: usize = 512;
 
 /// The releases of one balancer.
-pub struct Releases<S: Store> {
+pub struct SeatReleases<S: Store> {
     fleet: Coordination<S>,
     places: Semaphore,
     /// A release got no answer. The others then stop waiting, so that an outage does not take a deadline for each burst.
@@ -24,9 +24,9 @@ pub struct Releases<S: Store> {
     begun: Mutex<HashSet<String>>,
 }
 
-impl<S: Store> Releases<S> {
-    pub(super) fn new(fleet: Coordination<S>) -> Releases<S> {
-        Releases { fleet, places: Semaphore::new(RELEASES_MAX), unanswered: Notify::new(), begun: Mutex::default() }
+impl<S: Store> SeatReleases<S> {
+    pub(super) fn new(fleet: Coordination<S>) -> SeatReleases<S> {
+        SeatReleases { fleet, places: Semaphore::new(RELEASES_MAX), unanswered: Notify::new(), begun: Mutex::default() }
     }
 
     pub(super) fn has_begun(&self, seat: &str) -> bool {

@@ -1,14 +1,17 @@
 //! A balancer's reports to the placer, and what it does with the placer's orders.
 //!
 //! It reports each change, and once in each sweep. So a lost message costs at most a sweep. Uses `messages`. Tests:
-//! `engine/node/src/seats/tests/placers.rs`.
+//! `engine/node/src/tests/seats/placers.rs`.
 
 use std::time::Duration;
 
-use coordproto::placement::Node;
+use coordproto::placement::PlacementNode;
 
-use super::messages::{KnownReleases, ListSize, Message, NodeStatus, Order, RecallOrder, Receipt, Report, batches};
-use super::{Balancer, Recall, Workload};
+use super::messages::{
+    BalancerMessage, BalancerStatus, KnownReleases, ListSize, NodeReport, PlacerOrder, RecallOrder, ReportReceipt,
+    batches,
+};
+use super::{Balancer, RecallReason, Workload};
 use crate::env::Instant;
 use crate::lease::LeaseState;
 use crate::store::Store;
@@ -18,7 +21,7 @@ const RETURN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// What a balancer has to tell the placer.
 #[derive(Default)]
-pub(super) struct Reports {
+pub(super) struct PendingReports {
     /// When the next report is due.
     pub(super) at: Option<Instant>,
     pub(super) returned: Vec<String>,
@@ -60,20 +63,20 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let mut unreported = self.reports.returned.len();
         for returned in batches(std::mem::take(&mut self.reports.returned), |seat| seat) {
             unreported -= returned.len();
-            let report = Report {
+            let report = NodeReport {
                 node: self.fleet.node().to_owned(),
                 // A lower count would contradict the placer's map until the last batch arrives.
-                status: NodeStatus { held: status.held + unreported, ..status.clone() },
+                status: BalancerStatus { held: status.held + unreported, ..status.clone() },
                 age,
                 releases: self.pass_on_releases(&returned),
                 returned,
                 recalled: std::mem::take(&mut self.reports.recalled),
             };
-            self.send_to_placer(Message::Report(Box::new(report)));
+            self.send_to_placer(BalancerMessage::Report(Box::new(report)));
         }
     }
 
-    fn status(&self) -> NodeStatus {
+    fn status(&self) -> BalancerStatus {
         let now = self.env.now();
         // The work of such a seat may be stuck, and this node could not start it again.
         let expired = self.seats.iter().filter(|(_, held)| held.lease.state(&self.env) == LeaseState::Expired);
@@ -83,9 +86,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let held = self.seats.len() - expired.len();
         let mut size = ListSize::default();
         let resting = expired.into_iter().chain(self.resting.keys()).take_while(|seat| size.admits(seat));
-        NodeStatus {
+        BalancerStatus {
             token: self.life.map(|life| life.token),
-            about: Node { withdrawn: self.is_withdrawn, ..self.options.about.clone() },
+            about: PlacementNode { withdrawn: self.is_withdrawn, ..self.options.about.clone() },
             asks: self.asks_for_seats(),
             is_newcomer: self.life.is_none_or(|life| now < life.began + self.fleet.lease_ttl()),
             catalog: self.catalog.as_ref().map(|catalog| catalog.digest),
@@ -108,16 +111,16 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
     }
 
-    pub(super) fn take_receipt(&mut self, Receipt { placer, wants_catalog }: Receipt) {
+    pub(super) fn take_receipt(&mut self, ReportReceipt { placer, wants_catalog }: ReportReceipt) {
         self.follow_placer(placer);
         if let Some(catalog) = self.catalog.as_ref().filter(|_| wants_catalog) {
             for part in catalog.parts() {
-                self.send_to_placer(Message::Catalog(part));
+                self.send_to_placer(BalancerMessage::Catalog(part));
             }
         }
     }
 
-    pub(super) fn take_order(&mut self, Order { number, offer, releases, recalls }: Order) {
+    pub(super) fn take_order(&mut self, PlacerOrder { number, offer, releases, recalls }: PlacerOrder) {
         // The placer repeats an order whose confirmation is lost.
         if std::mem::replace(&mut self.reports.order, number) != number {
             self.note_releases(releases);
@@ -136,7 +139,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     fn recall(&mut self, RecallOrder { count, among }: RecallOrder) {
         let mut held: Vec<_> = among.into_iter().filter_map(|seat| Some((self.seats.get(&seat)?, seat))).collect();
         held.sort_by_cached_key(|(held, _)| (self.workload.readiness(&held.state), held.number));
-        let why = if self.is_withdrawn { Recall::Excluded } else { Recall::Surplus };
+        let why = if self.is_withdrawn { RecallReason::Excluded } else { RecallReason::Surplus };
         for (held, seat) in held.into_iter().rev().take(count.min(self.recalls_left())) {
             self.workload.recall(&held.state, why);
             self.reports.recalls_left = self.reports.recalls_left.saturating_sub(1);

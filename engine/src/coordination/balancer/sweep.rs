@@ -1,7 +1,7 @@
 //! The sweep of a balancer: whether it reaches the store, and which presences have ended.
 //!
 //! A sweep reads the names of the present nodes, in one request. An unknown answer changes nothing. Tests:
-//! `engine/node/src/seats/tests.rs`.
+//! `engine/node/src/tests/seats.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use coordproto::placement::obstacle;
 
 use super::election::OtherNodes;
-use super::{BackgroundResult, Balancer, Recall, Workload};
+use super::{BackgroundResult, Balancer, RecallReason, Workload};
 use crate::coordination::Error;
 use crate::env::Instant;
 use crate::lease::LeaseState;
@@ -33,7 +33,7 @@ pub(super) const SETTLE_TIME_MAX: Duration = Duration::from_secs(4);
 
 /// One tenure of this node's presence.
 #[derive(Clone, Copy)]
-pub(super) struct Life {
+pub(super) struct PresenceTenure {
     pub(super) token: u64,
     pub(super) began: Instant,
 }
@@ -50,7 +50,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.resign();
         // After an outage, the others are about to return too.
         self.options.may_start_alone &= self.life.is_none();
-        self.life = token.map(|token| Life { token, began: now });
+        self.life = token.map(|token| PresenceTenure { token, began: now });
         if self.life.is_some() {
             self.asks_from = now + SETTLE_TIME;
             self.sweep_at = now;
@@ -142,7 +142,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     pub(super) fn recall_excluded(&self) {
         for (seat, held) in &self.seats {
             if self.catalog.is_some() && !self.may_hold(seat) {
-                self.workload.recall(&held.state, Recall::Excluded);
+                self.workload.recall(&held.state, RecallReason::Excluded);
             }
         }
     }

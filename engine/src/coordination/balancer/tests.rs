@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use coordproto::company::Placement;
-use coordproto::placement::{Node, Obstacle, SEATS, obstacle};
+use coordproto::placement::{Placement, PlacementNode, PlacementObstacle, SEATS, obstacle};
 use proptest::prelude::*;
 
-use super::catalog::{Catalog, OwnCatalog};
-use super::map::{Catalogs, Place, SeatMap, SeatState};
-use super::messages::{NodeStatus, batches};
-use super::plan::{Candidate, PlanRules, Standing, plan};
+use super::catalog::{OwnCatalog, SeatCatalog};
+use super::map::{NodeCatalogs, SeatLocation, SeatMap, SeatState};
+use super::messages::{BalancerStatus, batches};
+use super::plan::{CandidateNode, NodeStanding, PlanRules, plan};
 
 const NODES: usize = 5;
 
@@ -20,7 +19,7 @@ const PASSES_MAX: usize = 60;
 #[derive(Default)]
 struct World {
     seats: BTreeMap<String, Placement>,
-    nodes: BTreeMap<String, Node>,
+    nodes: BTreeMap<String, PlacementNode>,
     /// The nodes whose catalog is not `seats`.
     canaries: BTreeMap<String, BTreeMap<String, Placement>>,
     /// By node, the oldest claim first.
@@ -47,13 +46,13 @@ fn id(number: usize) -> String {
 }
 
 /// Every second node is in zone a, and the first two have a GPU.
-fn node(number: usize) -> Node {
+fn node(number: usize) -> PlacementNode {
     let zone = if number.is_multiple_of(2) { "a" } else { "b" };
     let mut labels = BTreeMap::from([("zone".to_owned(), zone.to_owned())]);
     if number < 2 {
         labels.insert("gpu".to_owned(), "yes".to_owned());
     }
-    Node { roles: [SEATS.to_owned()].into(), labels, withdrawn: false, seats: None }
+    PlacementNode { roles: [SEATS.to_owned()].into(), labels, withdrawn: false, seats: None }
 }
 
 fn labelled(name: &str, value: &str) -> Placement {
@@ -96,17 +95,17 @@ impl World {
     }
 
     /// Why a node may not hold a seat. `Err` if its catalog lacks the seat.
-    fn obstacle(&self, id: &str, seat: &str) -> Result<Option<Obstacle>, ()> {
+    fn obstacle(&self, id: &str, seat: &str) -> Result<Option<PlacementObstacle>, ()> {
         Ok(obstacle(self.catalog_of(id).get(seat).ok_or(())?, id, &self.nodes[id]))
     }
 
     /// What the placer knows after a listing.
-    fn map(&self, catalogs: Catalogs) -> SeatMap {
+    fn map(&self, catalogs: NodeCatalogs) -> SeatMap {
         let mut places = HashMap::new();
         for (seat, node) in &self.last_holders {
             let is_held = self.held.get(node).is_some_and(|held| held.contains(seat));
             let state = if is_held { SeatState::Held } else { SeatState::Free };
-            places.insert(seat.clone(), Place { node: node.clone(), state });
+            places.insert(seat.clone(), SeatLocation { node: node.clone(), state });
         }
         SeatMap::new(catalogs, places)
     }
@@ -114,23 +113,27 @@ impl World {
     /// The placer plans once, and each node follows its order. Returns whether a seat moved.
     fn pass(&mut self) -> bool {
         let before = self.held.clone();
-        let mut catalogs = Catalogs::default();
+        let mut catalogs = NodeCatalogs::default();
         let mut statuses = BTreeMap::new();
         for (id, node) in &self.nodes {
             let mut held = self.held.remove(id).unwrap_or_default();
-            held.retain(|seat| matches!(self.obstacle(id, seat), Ok(None | Some(Obstacle::Withdrawn))));
+            held.retain(|seat| matches!(self.obstacle(id, seat), Ok(None | Some(PlacementObstacle::Withdrawn))));
             self.held.insert(id.clone(), held);
             let OwnCatalog { seats, digest } = OwnCatalog::new(Arc::new(self.catalog_of(id).clone()));
             if !node.withdrawn {
                 catalogs.by_digest.insert(digest, seats);
             }
-            let status =
-                NodeStatus { about: node.clone(), catalog: Some(digest), recalls_left: 2, ..NodeStatus::default() };
+            let status = BalancerStatus {
+                about: node.clone(),
+                catalog: Some(digest),
+                recalls_left: 2,
+                ..BalancerStatus::default()
+            };
             statuses.insert(id.clone(), status);
         }
         let candidates = Vec::from_iter(statuses.iter().map(|(id, status)| {
-            let standing = if status.about.withdrawn { Standing::Idle } else { Standing::Taking };
-            Candidate { id, status, standing, is_fresh: true, is_busy: false }
+            let standing = if status.about.withdrawn { NodeStanding::Idle } else { NodeStanding::Taking };
+            CandidateNode { id, status, standing, is_fresh: true, is_busy: false }
         }));
         for (id, order) in
             plan(&self.map(catalogs), &candidates, PlanRules { may_recall: true, ..PlanRules::default() })
@@ -276,10 +279,11 @@ fn older_company_gets_only_the_seats_that_the_newest_places_alike() {
     let mut newest = anywhere(1..3);
     newest.insert("s2".to_owned(), labelled("gpu", "yes"));
     let by_digest =
-        [(1, anywhere(0..3)), (2, newest)].map(|(digest, seats)| (digest, Arc::new(seats) as Arc<dyn Catalog>));
-    let map = SeatMap::new(Catalogs { by_digest: by_digest.into(), newest: Some(2) }, HashMap::new());
-    let status = NodeStatus { about: node(0), catalog: Some(1), ..NodeStatus::default() };
-    let behind = Candidate { id: "n0", status: &status, standing: Standing::Taking, is_fresh: true, is_busy: false };
+        [(1, anywhere(0..3)), (2, newest)].map(|(digest, seats)| (digest, Arc::new(seats) as Arc<dyn SeatCatalog>));
+    let map = SeatMap::new(NodeCatalogs { by_digest: by_digest.into(), newest: Some(2) }, HashMap::new());
+    let status = BalancerStatus { about: node(0), catalog: Some(1), ..BalancerStatus::default() };
+    let behind =
+        CandidateNode { id: "n0", status: &status, standing: NodeStanding::Taking, is_fresh: true, is_busy: false };
     assert_eq!(plan(&map, &[behind], PlanRules::default())["n0"].offer, ["s1"]);
 }
 

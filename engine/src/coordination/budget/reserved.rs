@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::reserve::{Hold, check_tokens};
+use coordproto::reserve::{TokenHold, check_tokens};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
@@ -17,7 +17,7 @@ use crate::env::Env;
 use crate::slots::buckets::Buckets;
 use crate::slots::budgets::Reservation;
 use crate::store::Store;
-use crate::store::nats::Nats;
+use crate::store::nats::NatsStore;
 use crate::tasks::Task;
 
 /// The waits after a renewal without an answer.
@@ -28,9 +28,9 @@ const RENEWAL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Durati
 /// If you drop it, all its tokens count as spent. One [with an id](Budget::reserve_with_id) can still be settled under that id,
 /// until its [TTL](super::OpenBudget::reservation_ttl) has passed.
 #[must_use = "without a settlement, all its tokens count as spent"]
-pub struct Reserved<S: Store = Buckets<Nats>> {
+pub struct Reserved<S: Store = Buckets<NatsStore>> {
     budget: Budget<S>,
-    hold: Hold,
+    hold: TokenHold,
     /// `None` once the settlement has begun.
     settlement: Option<Settlement>,
     /// Until when the hold has certainly lasted without a gap.
@@ -47,7 +47,7 @@ pub(super) enum Settlement {
 }
 
 impl<S: Store> Reserved<S> {
-    pub(super) fn new(budget: Budget<S>, hold: Hold, settlement: Settlement) -> Reserved<S> {
+    pub(super) fn new(budget: Budget<S>, hold: TokenHold, settlement: Settlement) -> Reserved<S> {
         let lasts_until = Arc::new(Mutex::new(hold.due));
         let env = budget.shared.coordination.env();
         let renewal = Renewal {
@@ -117,7 +117,7 @@ struct Renewal<S: Store> {
     /// The task ends some time after its [`Reserved`], and must not keep an embedded broker alive beyond the end of `main`.
     budget: Weak<SharedBudget<S>>,
     account: Option<Arc<str>>,
-    hold: Hold,
+    hold: TokenHold,
     lasts_until: Arc<Mutex<Timestamp>>,
 }
 
@@ -146,7 +146,7 @@ impl<S: Store> Renewal<S> {
     /// Returns the time until the next renewal.
     async fn renew(&self, budget: &SharedBudget<S>) -> Result<Duration, Error> {
         let (now, windows) = budget.windows().await?;
-        let until = Hold::new(self.hold.tokens, budget.reservation_ttl, now)?.due;
+        let until = TokenHold::new(self.hold.tokens, budget.reservation_ttl, now)?.due;
         budget.budgets.renew((self.account.as_deref(), self.hold), until, &windows, now).await?;
         let mut lasts_until = self.lasts_until.lock();
         if budget.now() < *lasts_until {

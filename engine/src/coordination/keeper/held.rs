@@ -8,9 +8,9 @@ use coordproto::record::lease::TenureValue;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::{Keeper, KeeperShared, ReservedName};
+use super::{KeeperShared, LeaseKeeper, ReservedName};
 use crate::coordination::waiters;
-use crate::lease::{Lease as Handle, LeaseState, Release, Renew};
+use crate::lease::{LeaseState, ReleaseAnswer, RenewAnswer, Tenure};
 use crate::store::Store;
 
 /// A lease that renews itself.
@@ -20,18 +20,18 @@ use crate::store::Store;
 /// Dropping it releases it in the background. When `main` returns, the process waits up to three seconds for that.
 /// `std::process::exit` drops nothing, and leaves the lease held until its TTL is over.
 #[must_use = "a lease that is dropped is released"]
-pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::Nats>> {
-    keeper: Keeper<S>,
+pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::NatsStore>> {
+    keeper: LeaseKeeper<S>,
     id: u64,
-    handle: Handle,
+    handle: Tenure,
     is_lost: watch::Receiver<bool>,
-    released: Released,
+    released: ReleaseProgress,
     pub(in crate::coordination) reserved: Option<ReservedName<S>>,
 }
 
 /// How far [`Lease::release`] has come.
 #[derive(Clone, Copy)]
-enum Released {
+enum ReleaseProgress {
     No,
     /// Its future was dropped.
     Begun,
@@ -40,8 +40,8 @@ enum Released {
 }
 
 impl<S: Store> Lease<S> {
-    pub(super) fn new(keeper: Keeper<S>, id: u64, handle: Handle, is_lost: watch::Receiver<bool>) -> Lease<S> {
-        Lease { keeper, id, handle, is_lost, released: Released::No, reserved: None }
+    pub(super) fn new(keeper: LeaseKeeper<S>, id: u64, handle: Tenure, is_lost: watch::Receiver<bool>) -> Lease<S> {
+        Lease { keeper, id, handle, is_lost, released: ReleaseProgress::No, reserved: None }
     }
 
     /// The name of the lease.
@@ -91,10 +91,10 @@ impl<S: Store> Lease<S> {
     /// Returns whether the lease is still held.
     async fn write_meta(&self, meta: Value) -> Result<bool, Error> {
         let renewed = self.keeper.shared.leases.renew_with(&self.handle, meta).await?;
-        if renewed == Renew::Lost {
+        if renewed == RenewAnswer::Lost {
             self.end();
         }
-        Ok(renewed == Renew::Extended)
+        Ok(renewed == RenewAnswer::Extended)
     }
 
     /// Releases the lease, and hands it to the first waiter. Returns whether it was still held.
@@ -102,18 +102,19 @@ impl<S: Store> Lease<S> {
     /// # Errors
     /// Unknown: the engine tries again in the background, or the lease expires after its TTL.
     pub async fn release(mut self) -> Result<bool, Unknown> {
-        self.released = Released::Begun;
+        self.released = ReleaseProgress::Begun;
         let seemed_held = self.end();
         let release = self.keeper.shared.release(&self.handle, seemed_held, &mut self.reserved).await;
         self.released = match release {
-            Ok(_) => Released::Yes,
-            Err(_) => Released::Unknown,
+            Ok(_) => ReleaseProgress::Yes,
+            Err(_) => ReleaseProgress::Unknown,
         };
-        Ok(release? == Release::Released)
+        Ok(release? == ReleaseAnswer::Released)
     }
 
     /// The underlying handle, for [`Leases`](crate::lease::Leases).
-    pub fn handle(&self) -> &Handle {
+    #[doc(hidden)]
+    pub fn handle(&self) -> &Tenure {
         &self.handle
     }
 
@@ -132,9 +133,9 @@ impl<S: Store> Drop for Lease<S> {
         let shared = self.keeper.shared.clone();
         let handle = self.handle.clone();
         match self.released {
-            Released::Yes => return,
-            Released::Unknown => return shared.leases.release_later(handle),
-            Released::No if was_lost => {
+            ReleaseProgress::Yes => return,
+            ReleaseProgress::Unknown => return shared.leases.release_later(handle),
+            ReleaseProgress::No if was_lost => {
                 // The renewal may still be applied, and keep a record that no work stands behind.
                 let is_abandoned = self.id <= shared.table.lock().abandoned_through;
                 if (handle.is_in_doubt() || handle.needs_release()) && !is_abandoned {
@@ -144,7 +145,7 @@ impl<S: Store> Drop for Lease<S> {
                 }
                 return;
             }
-            Released::No | Released::Begun => {}
+            ReleaseProgress::No | ReleaseProgress::Begun => {}
         }
         // The name stays reserved until the release, so that the next task gets a lease of its own.
         let mut reserved = self.reserved.take();
@@ -162,10 +163,10 @@ impl<S: Store> KeeperShared<S> {
     /// renewal.
     async fn release(
         &self,
-        handle: &Handle,
+        handle: &Tenure,
         seemed_held: bool,
         reserved: &mut Option<ReservedName<S>>,
-    ) -> Result<Release, Unknown> {
+    ) -> Result<ReleaseAnswer, Unknown> {
         let release = match self.queues.as_ref().filter(|_| !ends_by_age(handle.resource().class())) {
             Some(queues) => {
                 let free_name = || drop(reserved.take());
@@ -173,7 +174,7 @@ impl<S: Store> KeeperShared<S> {
             }
             None => self.leases.release(handle).await?,
         };
-        if seemed_held && release == Release::NotHeld {
+        if seemed_held && release == ReleaseAnswer::NotHeld {
             self.table.lock().count_loss(handle);
         }
         Ok(release)

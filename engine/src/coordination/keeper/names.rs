@@ -7,22 +7,22 @@ use std::sync::Arc;
 
 use super::KeeperShared;
 use crate::coordination::waiters::Listening;
-use crate::lease::Lease as Handle;
+use crate::lease::Tenure;
 use crate::store::Store;
 
 #[derive(Default)]
-pub(super) struct Names {
+pub(super) struct ReservedNames {
     last_id: u64,
-    reserved: HashMap<String, Reservation>,
+    reserved: HashMap<String, NameReservation>,
 }
 
-struct Reservation {
+struct NameReservation {
     id: u64,
     /// Its lease, once that is lost. The task may keep the lease while it asks for the next, so the name is free then.
-    lost: Option<Handle>,
+    lost: Option<Tenure>,
 }
 
-impl Names {
+impl ReservedNames {
     /// Returns the id of the reservation. `None` while another task has the name.
     fn reserve(&mut self, name: &str) -> Option<u64> {
         if let Some(earlier) = self.reserved.get(name) {
@@ -30,11 +30,11 @@ impl Names {
             earlier.lost.as_ref()?.end();
         }
         self.last_id += 1;
-        self.reserved.insert(name.to_owned(), Reservation { id: self.last_id, lost: None });
+        self.reserved.insert(name.to_owned(), NameReservation { id: self.last_id, lost: None });
         Some(self.last_id)
     }
 
-    pub(super) fn note_loss(&mut self, lease: &Handle) {
+    pub(super) fn note_loss(&mut self, lease: &Tenure) {
         if let Some(reservation) = self.reserved.get_mut(lease.resource().name()) {
             reservation.lost = Some(lease.clone());
         }

@@ -5,13 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::placement::{Node, SEATS};
+use coordproto::placement::{PlacementNode, SEATS};
 use coordproto::record::hints::seat_hash;
 use serde_json::Value;
 use tokio::sync::watch;
 
 use super::ShardNames;
-use super::shard::Grants;
+use super::shard::ShardGrants;
 use crate::coordination::balancer::{self, Balancer};
 use crate::coordination::keeper::Lease;
 use crate::coordination::{Acquire, Coordination};
@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-enum Membership {
+enum GroupMembership {
     /// The process has had no presence yet.
     Joining,
     Joined,
@@ -38,24 +38,25 @@ pub(super) async fn run<S: Store>(
     name: String,
     group: Coordination<S>,
     mut names: watch::Receiver<Arc<ShardNames>>,
-    grants: Grants,
+    grants: ShardGrants,
 ) {
-    let membership = watch::Sender::new(Membership::Joining);
+    let membership = watch::Sender::new(GroupMembership::Joining);
     let rotation = u64::from(seat_hash(&name));
     let presence = tasks::spawn(Box::pin(stay_present(name, group.clone(), membership.clone())));
     // A process without a presence may share its name with another, and would take that one's messages for its own.
     let has_joined = tokio::select! {
-        () = reached(&membership, Membership::Joined) => true,
+        () = reached(&membership, GroupMembership::Joined) => true,
         () = async { while names.changed().await.is_ok() {} } => false,
     };
     if has_joined {
-        let about = Node { roles: [SEATS.to_owned()].into(), ..Node::default() };
-        let options = balancer::Options { about, recalls_per_sweep: usize::MAX, rotation, may_start_alone: true };
+        let about = PlacementNode { roles: [SEATS.to_owned()].into(), ..PlacementNode::default() };
+        let options =
+            balancer::BalancerOptions { about, recalls_per_sweep: usize::MAX, rotation, may_start_alone: true };
         let catalog = names.borrow_and_update().clone();
         let mut balancer = Balancer::new(group, options, Some(catalog), grants);
         balancer.set_withdrawn(false);
         loop {
-            let Grants { env, waiting, .. } = &balancer.workload;
+            let ShardGrants { env, waiting, .. } = &balancer.workload;
             balancer.set_ready(waiting.is_program_asking(env.now()));
             tokio::select! {
                 _ = balancer.step() => {}
@@ -71,36 +72,36 @@ pub(super) async fn run<S: Store>(
             balancer.step().await;
         }
     }
-    membership.send_replace(Membership::Left);
+    membership.send_replace(GroupMembership::Left);
     presence.join().await;
 }
 
-async fn reached(membership: &watch::Sender<Membership>, least: Membership) {
+async fn reached(membership: &watch::Sender<GroupMembership>, least: GroupMembership) {
     let _the_sender_lives = membership.subscribe().wait_for(|now| *now >= least).await.map(drop);
 }
 
 /// Keeps the process in the group's list of members, until it has left.
-async fn stay_present<S: Store>(name: String, group: Coordination<S>, membership: watch::Sender<Membership>) {
+async fn stay_present<S: Store>(name: String, group: Coordination<S>, membership: watch::Sender<GroupMembership>) {
     let env = group.env();
     tokio::select! {
         () = await_older_members(&name, &group) => {}
-        () = reached(&membership, Membership::Left) => return,
+        () = reached(&membership, GroupMembership::Left) => return,
     }
     loop {
         let presence = tokio::select! {
             presence = announce(&group) => presence,
-            () = reached(&membership, Membership::Left) => return,
+            () = reached(&membership, GroupMembership::Left) => return,
         };
         membership.send_if_modified(|now| {
-            let is_first = *now == Membership::Joining;
+            let is_first = *now == GroupMembership::Joining;
             if is_first {
-                *now = Membership::Joined;
+                *now = GroupMembership::Joined;
             }
             is_first
         });
         tokio::select! {
             biased;
-            () = reached(&membership, Membership::Left) => {
+            () = reached(&membership, GroupMembership::Left) => {
                 let _ends_after_its_ttl = env.within(env.now() + RELEASE_TIMEOUT, presence.release()).await;
                 return;
             }

@@ -9,10 +9,10 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use super::waiting::WaitingShards;
-use crate::coordination::balancer::{Ended, Readiness, Recall, Releases, Workload};
+use crate::coordination::balancer::{RecallReadiness, RecallReason, SeatReleases, WorkEnd, Workload};
 use crate::coordination::keeper::Lease;
 use crate::env::Env;
-use crate::lease::{Lease as Handle, LeaseState};
+use crate::lease::{LeaseState, Tenure};
 use crate::store::Store;
 use crate::tasks;
 
@@ -25,7 +25,7 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// process gets it after a second. Without another one, it comes out of [`Shards::next`](super::Shards::next) again.
 #[must_use = "dropping it gives the shard back"]
 pub struct Shard {
-    lease: Handle,
+    lease: Tenure,
     env: Env,
     /// The lease's task waits until this receiver is dropped.
     phase: watch::Receiver<ShardPhase>,
@@ -89,22 +89,22 @@ impl std::fmt::Debug for Shard {
 }
 
 /// Passes each granted shard to the program.
-pub(super) struct Grants {
+pub(super) struct ShardGrants {
     pub(super) env: Env,
     pub(super) waiting: Arc<WaitingShards>,
     pub(super) has_granted: watch::Sender<()>,
 }
 
-impl<S: Store> Workload<S> for Grants {
+impl<S: Store> Workload<S> for ShardGrants {
     type Held = watch::Sender<ShardPhase>;
 
     fn start(
         &mut self,
         _name: &str,
         lease: Lease<S>,
-        releases: Arc<Releases<S>>,
+        releases: Arc<SeatReleases<S>>,
         is_leaving: bool,
-    ) -> (Self::Held, BoxFuture<'static, Ended>) {
+    ) -> (Self::Held, BoxFuture<'static, WorkEnd>) {
         let (held, phase) = watch::channel(if is_leaving { ShardPhase::Recalled } else { ShardPhase::Held });
         let shard = Shard { lease: lease.handle().clone(), env: self.env.clone(), phase };
         // A program that has left takes no shard, and the drop gives it back.
@@ -116,12 +116,12 @@ impl<S: Store> Workload<S> for Grants {
         (held, Box::pin(task.join()))
     }
 
-    fn recall(&self, held: &Self::Held, _why: Recall) {
+    fn recall(&self, held: &Self::Held, _why: RecallReason) {
         advance(held, ShardPhase::Recalled);
     }
 
-    fn readiness(&self, held: &Self::Held) -> Readiness {
-        Readiness { is_ending: *held.borrow() >= ShardPhase::Recalled, is_idle: true }
+    fn readiness(&self, held: &Self::Held) -> RecallReadiness {
+        RecallReadiness { is_ending: *held.borrow() >= ShardPhase::Recalled, is_idle: true }
     }
 }
 
@@ -134,22 +134,22 @@ async fn keep<S: Store>(
     env: Env,
     lease: Lease<S>,
     phase: watch::Sender<ShardPhase>,
-    releases: Arc<Releases<S>>,
-) -> Ended {
+    releases: Arc<SeatReleases<S>>,
+) -> WorkEnd {
     tokio::select! {
         biased;
         () = lease.lost() => {
             advance(&phase, ShardPhase::Lost);
             tracing::debug!(shard = lease.name(), "shard_lease_lost");
-            return Ended::by_loss(&lease, &env);
+            return WorkEnd::by_loss(&lease, &env);
         }
         () = phase.closed() => {}
     }
     let mut recall = phase.subscribe();
     let _either =
         env.within(env.now() + RESTART_PAUSE, recall.wait_for(|now| *now >= ShardPhase::Recalled)).await.map(drop);
-    let ended = if *phase.borrow() >= ShardPhase::Recalled { Ended::Released } else { Ended::ByItself };
-    if ended == Ended::ByItself {
+    let ended = if *phase.borrow() >= ShardPhase::Recalled { WorkEnd::Released } else { WorkEnd::ByItself };
+    if ended == WorkEnd::ByItself {
         tracing::warn!(shard = lease.name(), "shard_dropped");
     }
     // On the heap, so that a held shard does not pay for the memory of its release.

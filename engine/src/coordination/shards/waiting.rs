@@ -17,10 +17,10 @@ const PICKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What the program's handle and the member's task share.
 #[derive(Default)]
-pub(super) struct WaitingShards(Mutex<Waiting>);
+pub(super) struct WaitingShards(Mutex<UndeliveredShards>);
 
 #[derive(Default)]
-struct Waiting {
+struct UndeliveredShards {
     /// Each with the time of its grant, the oldest first.
     shards: VecDeque<(Instant, Shard)>,
     is_program_asking: bool,

@@ -7,18 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::lease::KnownVersion;
-use coordproto::waiters::Notice;
+use coordproto::waiters::WaiterNotice;
 use tokio::sync::{Notify, oneshot};
 
 use super::kept_places::KeptPlaces;
 use crate::env::Instant;
-use crate::lease::{Grant, Handover};
+use crate::lease::{DelegatedGrant, HandoverResult};
 
 /// A time of arrival, and a node.
-type Place = (i64, String);
+type LinePosition = (i64, String);
 
 #[derive(Default)]
-pub(super) struct Line {
+pub(super) struct WaiterLine {
     node: String,
     /// When the waiters of this node arrived, and what wakes each.
     pub(super) own: BTreeMap<i64, Arc<Notify>>,
@@ -26,7 +26,7 @@ pub(super) struct Line {
     /// Whether this node's first waiter gets no answer from the store. The other nodes then go ahead of it.
     pub(super) is_stalled: bool,
     /// The first waiter of each other node. It includes at least the one just ahead of this node.
-    others: BTreeSet<Place>,
+    others: BTreeSet<LinePosition>,
     /// Since when the first of `others` is silent, if it is the first of the fleet.
     silent_since: Option<Instant>,
     roll_call: Option<RollCall>,
@@ -40,21 +40,21 @@ pub(super) struct Line {
     /// How many tasks of this process hold the lease, or have just held it.
     pub(super) own_holders: usize,
     /// The step of a release that no waiter of this node has acted on, with its fencing token.
-    release: Option<(Cue, u64)>,
+    release: Option<(WakeReason, u64)>,
     release_under_way: Option<ReleaseUnderWay>,
     /// The last write of a client's tenure through this node. Its release offers that without a read.
-    last_grant: Option<Grant>,
+    last_grant: Option<DelegatedGrant>,
     /// The fencing token of the last tenure that was offered or released.
     ended: u64,
     /// The token of the tenure that this node has offered, and the release that waits for the answer.
-    offer: Option<(u64, oneshot::Sender<Handover>)>,
+    offer: Option<(u64, oneshot::Sender<HandoverResult>)>,
 }
 
 /// Finds all dead nodes of a line at once.
 struct RollCall {
     /// When the nodes that have not answered lose their places.
     ends: Instant,
-    unanswered: BTreeSet<Place>,
+    unanswered: BTreeSet<LinePosition>,
 }
 
 /// A release that its holder is writing.
@@ -71,16 +71,16 @@ pub(super) struct NoticeDeadlines {
 }
 
 /// Why the first waiter acts.
-pub(super) enum Cue {
+pub(super) enum WakeReason {
     /// Its pause is over.
     Due,
     Offered(KnownVersion),
     Released(Option<KnownVersion>),
 }
 
-impl Line {
-    pub(super) fn new(node: String) -> Line {
-        Line { node, ..Line::default() }
+impl WaiterLine {
+    pub(super) fn new(node: String) -> WaiterLine {
+        WaiterLine { node, ..WaiterLine::default() }
     }
 
     /// Whether no request of this node waits, no task holds the lease, and neither has for the time `linger`.
@@ -103,14 +103,18 @@ impl Line {
         self.used = Some(now);
     }
 
-    pub(super) fn note_grant(&mut self, grant: &Grant) {
+    pub(super) fn note_grant(&mut self, grant: &DelegatedGrant) {
         if grant.epoch >= self.granted && grant.epoch != self.ended {
             self.last_grant = Some(grant.clone());
         }
     }
 
     /// The last write of this tenure through this node, while its holder may still work.
-    pub(super) fn take_grant(&mut self, is_meant: impl Fn(&Grant) -> bool, now: Instant) -> Option<Grant> {
+    pub(super) fn take_grant(
+        &mut self,
+        is_meant: impl Fn(&DelegatedGrant) -> bool,
+        now: Instant,
+    ) -> Option<DelegatedGrant> {
         self.last_grant.take_if(|grant| is_meant(grant) && now < grant.sent + grant.lasts)
     }
 
@@ -122,20 +126,20 @@ impl Line {
         self.own.keys().next().copied()
     }
 
-    pub(super) fn place(&self) -> Notice {
+    pub(super) fn place(&self) -> WaiterNotice {
         let since = self.first_own().filter(|_| !self.is_stalled);
-        Notice::Waiting { node: self.node.clone(), since, granted: self.granted }
+        WaiterNotice::Waiting { node: self.node.clone(), since, granted: self.granted }
     }
 
-    fn is_ahead(&self, (since, node): &Place) -> bool {
+    fn is_ahead(&self, (since, node): &LinePosition) -> bool {
         self.first_own().is_none_or(|own| (*since, node) < (own, &self.node))
     }
 
-    fn first_ahead(&self) -> Option<&Place> {
+    fn first_ahead(&self) -> Option<&LinePosition> {
         self.others.first().filter(|place| self.is_ahead(place))
     }
 
-    fn next_behind(&self) -> Option<&Place> {
+    fn next_behind(&self) -> Option<&LinePosition> {
         self.others.iter().find(|place| !self.is_ahead(place))
     }
 
@@ -174,7 +178,7 @@ impl Line {
         self.used = Some(now);
     }
 
-    pub(super) fn take_cue(&mut self) -> Option<Cue> {
+    pub(super) fn take_cue(&mut self) -> Option<WakeReason> {
         self.release.take().filter(|(_, token)| *token >= self.granted).map(|(cue, _)| cue)
     }
 
@@ -186,7 +190,7 @@ impl Line {
 
     /// The version of a release of a token above `known`, unless a waiter of this node needs it as its cue.
     pub(super) fn take_release(&mut self, known: u64) -> Option<KnownVersion> {
-        let Some((Cue::Released(Some(version)), token)) = self.release else { return None };
+        let Some((WakeReason::Released(Some(version)), token)) = self.release else { return None };
         if !self.own.is_empty() || token <= known {
             return None;
         }
@@ -194,7 +198,7 @@ impl Line {
     }
 
     /// Begins an offer of the tenure with this token, if a request waits and the tenure is not known to be over.
-    pub(super) fn offer(&mut self, token: u64) -> Option<oneshot::Receiver<Handover>> {
+    pub(super) fn offer(&mut self, token: u64) -> Option<oneshot::Receiver<HandoverResult>> {
         if !self.has_waiters() || token == self.ended || token < self.granted {
             return None;
         }
@@ -204,7 +208,7 @@ impl Line {
         Some(answered)
     }
 
-    fn end(&mut self, token: u64, handover: Handover) {
+    fn end(&mut self, token: u64, handover: HandoverResult) {
         self.ended = token;
         self.release_under_way.take_if(|release| release.token <= token);
         self.last_grant.take_if(|grant| grant.epoch == token);
@@ -214,10 +218,10 @@ impl Line {
     }
 
     /// Returns whether to answer with this node's place. One node answers, however many wait.
-    pub(super) fn hear(&mut self, notice: Notice, deadlines: NoticeDeadlines) -> bool {
+    pub(super) fn hear(&mut self, notice: WaiterNotice, deadlines: NoticeDeadlines) -> bool {
         match notice {
-            Notice::Waiting { node, since, granted } if node != self.node => {
-                let is_first = |line: &Line| line.others.first().is_some_and(|(_, first)| *first == node);
+            WaiterNotice::Waiting { node, since, granted } if node != self.node => {
+                let is_first = |line: &WaiterLine| line.others.first().is_some_and(|(_, first)| *first == node);
                 let behind = self.next_behind().cloned();
                 let was_first = is_first(self);
                 self.others.retain(|(_, other)| *other != node);
@@ -232,29 +236,29 @@ impl Line {
                 return self.next_behind().is_some_and(|next| Some(next) != behind.as_ref());
             }
             // The sender also begins only here. A node that is cut off does not hear itself, and so keeps the line.
-            Notice::RollCall if self.roll_call.is_none() => {
+            WaiterNotice::RollCall if self.roll_call.is_none() => {
                 self.roll_call = Some(RollCall { ends: deadlines.roll_call, unanswered: self.others.clone() });
                 self.owes_answer = !self.own.is_empty() && !self.is_stalled;
             }
             // The releasing client may ask again at once, so its node must know that others wait.
-            Notice::Releasing(token) => {
+            WaiterNotice::Releasing(token) => {
                 self.release_under_way = Some(ReleaseUnderWay { token, due: deadlines.release });
                 self.last_grant.take_if(|grant| grant.epoch == token);
                 return self.has_first_waiter();
             }
-            Notice::Offered(offer) => {
+            WaiterNotice::Offered(offer) => {
                 self.ended = offer.token;
                 // A late notice must not hide a later step.
                 if self.release.as_ref().is_none_or(|(_, last)| *last < offer.token) {
-                    self.release = Some((Cue::Offered(offer), self.ended));
+                    self.release = Some((WakeReason::Offered(offer), self.ended));
                 }
             }
-            Notice::Replaced(token) => self.end(token, Handover::Stored),
-            Notice::Declined(token) => self.end(token, Handover::Overtaken),
-            Notice::Released(token, release) => {
-                self.end(token, Handover::Overtaken);
+            WaiterNotice::Replaced(token) => self.end(token, HandoverResult::Stored),
+            WaiterNotice::Declined(token) => self.end(token, HandoverResult::Overtaken),
+            WaiterNotice::Released(token, release) => {
+                self.end(token, HandoverResult::Overtaken);
                 if self.release.as_ref().is_none_or(|(_, last)| *last <= token) {
-                    self.release = Some((Cue::Released(release), token));
+                    self.release = Some((WakeReason::Released(release), token));
                 }
             }
             _ => {}
@@ -278,7 +282,7 @@ impl Line {
         is_silent && self.first_ahead().is_some() && self.roll_call.is_none()
     }
 
-    /// When to call [`Line::skip_silent`] again.
+    /// When to call [`WaiterLine::skip_silent`] again.
     pub(super) fn next_check(&self, silence: Duration) -> Option<Instant> {
         let silence_ends = self.silent_since.map(|since| since + silence);
         let roll_call_ends = self.roll_call.as_ref().map(|roll_call| roll_call.ends);

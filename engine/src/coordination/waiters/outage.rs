@@ -45,13 +45,13 @@ mod tests {
     use coordproto::answer::{Cause, Unknown};
 
     use super::*;
-    use crate::logged::Log;
+    use crate::logged::CapturedLog;
 
     #[tokio::test(start_paused = true)]
     async fn each_outage_is_logged_once_and_a_final_error_ends_the_wait() {
         let env = Env::seeded(1);
         let error = |cause| Error::from(Unknown::settled("claim", "lock:a", cause));
-        let (log, _logged) = Log::begin();
+        let (log, _logged) = CapturedLog::begin();
         let mut outage = Outage::default();
         for _ in 0..2 {
             for _ in 0..10 {

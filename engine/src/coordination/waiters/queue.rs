@@ -10,20 +10,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::lease::KnownVersion;
-use coordproto::waiters::Notice;
+use coordproto::waiters::WaiterNotice;
 use futures_util::FutureExt;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
-use super::line::{Cue, Line, NoticeDeadlines};
+use super::line::{NoticeDeadlines, WaiterLine, WakeReason};
 use super::{WaitError, WaitLimits};
 use crate::backoff::Backoff;
-use crate::broadcast::{Broadcast, Listener};
-use crate::clocks::Clocks;
+use crate::broadcast::{Broadcast, BroadcastListener};
+use crate::clocks::MemberClocks;
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
-use crate::lease::{Grant, Handover};
+use crate::lease::{DelegatedGrant, HandoverResult};
 use crate::tasks::Task;
 
 /// The first node loses its place after this silence. It repeats the place after each refused claim.
@@ -50,7 +50,7 @@ const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a claim waits for the notice of a release that has begun.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(10);
 
-type ByName = Mutex<BTreeMap<String, (Arc<Queue>, Task<()>)>>;
+type ByName = Mutex<BTreeMap<String, (Arc<LeaseQueue>, Task<()>)>>;
 
 /// The queues of one process, by the lease's name. Clones share them.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ pub(in crate::coordination) struct Peers {
     /// Names this process in their lines.
     pub(in crate::coordination) owner: String,
     pub(in crate::coordination) broadcast: Broadcast,
-    pub(in crate::coordination) clocks: Clocks,
+    pub(in crate::coordination) clocks: MemberClocks,
     pub(in crate::coordination) connection: Option<Jetstream>,
 }
 
@@ -77,20 +77,20 @@ impl Peers {
         self.connection.as_ref().map_or(usual, |connection| connection.distance().allow(usual, requests))
     }
 
-    async fn send(&self, subject: &str, notice: &Notice) {
+    async fn send(&self, subject: &str, notice: &WaiterNotice) {
         let payload = Bytes::from(serde_json::to_vec(notice).expect("it has a JSON form"));
         let _lost = self.broadcast.send(subject, payload).await;
     }
 
     /// Subscribes, and tries again until it can.
-    async fn listen(&self, subject: &str) -> Listener {
+    async fn listen(&self, subject: &str) -> BroadcastListener {
         let failed = |unknown| tracing::warn!(subject, %unknown, "broadcast_unavailable");
         Backoff::default().retry(&self.env, || self.broadcast.listen(subject), failed).await
     }
 }
 
-struct Queue {
-    line: Mutex<Line>,
+struct LeaseQueue {
+    line: Mutex<WaiterLine>,
     /// Wakes the claims outside the line after each notice.
     heard: Notify,
     /// Makes the queue's task send this node's place.
@@ -98,9 +98,9 @@ struct Queue {
 }
 
 /// A request in a queue. Dropping it leaves the queue.
-pub(super) struct Waiter<'a> {
+pub(super) struct QueuedWaiter<'a> {
     queues: &'a Queues,
-    queue: Arc<Queue>,
+    queue: Arc<LeaseQueue>,
     since: i64,
     wake: Arc<Notify>,
     /// Whose repeat gets this place. `None` after a grant.
@@ -114,7 +114,7 @@ pub(super) struct Waiter<'a> {
 /// Keeps a queue open while a task of this process holds its lease. Its release then finds the first waiter, and its next
 /// request lines up behind that.
 pub(in crate::coordination) struct Listening {
-    queue: Arc<Queue>,
+    queue: Arc<LeaseQueue>,
     env: Env,
 }
 
@@ -153,7 +153,7 @@ impl Queues {
         })
     }
 
-    pub(super) fn join(&self, name: &str, owner: Arc<str>, limits: WaitLimits) -> Result<Waiter<'_>, WaitError> {
+    pub(super) fn join(&self, name: &str, owner: Arc<str>, limits: WaitLimits) -> Result<QueuedWaiter<'_>, WaitError> {
         let now = self.peers.clocks.offsets(&self.peers.env).fleet_time().as_microsecond();
         // This lock also orders the checks of the limit.
         let mut by_name = self.by_name.lock();
@@ -171,7 +171,7 @@ impl Queues {
         if line.first_own() == Some(since) {
             queue.announce.notify_one();
         }
-        Ok(Waiter {
+        Ok(QueuedWaiter {
             queues: self,
             queue: queue.clone(),
             since,
@@ -206,7 +206,7 @@ impl Queues {
     }
 
     /// The last write of a client's live tenure through this process, if `is_meant` accepts it.
-    pub(super) fn take_grant(&self, name: &str, is_meant: impl Fn(&Grant) -> bool) -> Option<Grant> {
+    pub(super) fn take_grant(&self, name: &str, is_meant: impl Fn(&DelegatedGrant) -> bool) -> Option<DelegatedGrant> {
         self.by_name.lock().get(name)?.0.line.lock().take_grant(is_meant, self.peers.env.now())
     }
 
@@ -221,7 +221,7 @@ impl Queues {
     }
 
     /// Keeps an open queue listening while a client may work, so that its release finds the first waiter.
-    pub(super) fn note_grant(&self, name: &str, grant: &Grant) {
+    pub(super) fn note_grant(&self, name: &str, grant: &DelegatedGrant) {
         if let Some((queue, _)) = self.by_name.lock().get(name) {
             let mut line = queue.line.lock();
             line.held_for(grant.epoch, grant.lasts, self.peers.env.now());
@@ -240,25 +240,25 @@ impl Queues {
     }
 
     /// A future that offers this version of a tenure to the first waiter. `None` if no request is known to wait.
-    pub(super) fn offer(&self, name: &str, version: KnownVersion) -> Option<impl Future<Output = Handover>> {
+    pub(super) fn offer(&self, name: &str, version: KnownVersion) -> Option<impl Future<Output = HandoverResult>> {
         let env = &self.peers.env;
         let answered = self.by_name.lock().get(name)?.0.line.lock().offer(version.token)?;
         Some(async move {
-            self.tell(name, &Notice::Offered(version)).await;
+            self.tell(name, &WaiterNotice::Offered(version)).await;
             match env.within(env.now() + self.peers.allow(OFFER_TIMEOUT, 4), answered).await {
                 Ok(Ok(handover)) => handover,
-                Ok(Err(_)) | Err(_) => Handover::Unknown,
+                Ok(Err(_)) | Err(_) => HandoverResult::Unknown,
             }
         })
     }
 
     /// Tells the waiters of all nodes. If the message is lost, the first waiter's next claim finds the release.
-    pub(super) async fn tell(&self, name: &str, notice: &Notice) {
+    pub(super) async fn tell(&self, name: &str, notice: &WaiterNotice) {
         self.peers.send(&subject(name), notice).await;
     }
 
     /// As [`Queues::tell`], for a caller that has won a lease. If it were dropped while it waits, the lease would block for a TTL.
-    pub(super) fn tell_now(&self, name: &str, notice: Notice) {
+    pub(super) fn tell_now(&self, name: &str, notice: WaiterNotice) {
         let peers = self.peers.clone();
         let subject = subject(name);
         let mut send = Box::pin(async move { peers.send(&subject, &notice).await });
@@ -268,9 +268,9 @@ impl Queues {
         }
     }
 
-    fn open(&self, name: &str) -> (Arc<Queue>, Task<()>) {
-        let line = Mutex::new(Line::new(self.peers.owner.clone()));
-        let queue = Arc::new(Queue { line, heard: Notify::new(), announce: Notify::new() });
+    fn open(&self, name: &str) -> (Arc<LeaseQueue>, Task<()>) {
+        let line = Mutex::new(WaiterLine::new(self.peers.owner.clone()));
+        let queue = Arc::new(LeaseQueue { line, heard: Notify::new(), announce: Notify::new() });
         let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
         (queue, self.peers.env.spawn(run))
     }
@@ -288,9 +288,9 @@ fn subject(name: &str) -> String {
     })
 }
 
-impl Queue {
+impl LeaseQueue {
     /// Exchanges places with the other nodes, until the queue is unused.
-    async fn run(self: Arc<Queue>, peers: Arc<Peers>, name: String, by_name: Weak<ByName>) {
+    async fn run(self: Arc<LeaseQueue>, peers: Arc<Peers>, name: String, by_name: Weak<ByName>) {
         let env = &peers.env;
         let subject = subject(&name);
         let mut listener = peers.listen(&subject).await;
@@ -300,7 +300,7 @@ impl Queue {
             let needs_roll_call = self.line.lock().skip_silent(env.now(), silence);
             self.line.lock().wake_first();
             if needs_roll_call {
-                peers.send(&subject, &Notice::RollCall).await;
+                peers.send(&subject, &WaiterNotice::RollCall).await;
             }
             let Some(close_check) = self.close_if_unused(&peers, &by_name, &name, is_announced) else { return };
             let check = self.line.lock().next_check(silence).unwrap_or(close_check);
@@ -308,7 +308,7 @@ impl Queue {
                 biased;
                 () = self.announce.notified() => {
                     let notice = self.line.lock().place();
-                    is_announced = matches!(notice, Notice::Waiting { since: Some(_), .. });
+                    is_announced = matches!(notice, WaiterNotice::Waiting { since: Some(_), .. });
                     peers.send(&subject, &notice).await;
                 }
                 Some(message) = listener.next() => {
@@ -351,7 +351,7 @@ impl Queue {
     }
 }
 
-impl Waiter<'_> {
+impl QueuedWaiter<'_> {
     /// Waits until no earlier request of this node is left.
     pub(super) async fn front(&self) {
         while self.queue.line.lock().first_own() != Some(self.since) {
@@ -361,7 +361,7 @@ impl Waiter<'_> {
 
     /// Waits for a step of a release, for the first place, or until `again`. `None` if another request is ahead then.
     /// Meanwhile it answers roll calls.
-    pub(super) async fn cue(&mut self, again: Instant) -> Option<Cue> {
+    pub(super) async fn cue(&mut self, again: Instant) -> Option<WakeReason> {
         let env = &self.queues.peers.env;
         loop {
             let is_due = env.now() >= again;
@@ -372,7 +372,7 @@ impl Waiter<'_> {
                 }
                 let was_first = std::mem::replace(&mut self.was_first, line.is_first(self.since));
                 if self.was_first
-                    && let Some(cue) = line.take_cue().or_else(|| (is_due || !was_first).then_some(Cue::Due))
+                    && let Some(cue) = line.take_cue().or_else(|| (is_due || !was_first).then_some(WakeReason::Due))
                 {
                     return Some(cue);
                 }
@@ -422,7 +422,7 @@ impl Waiter<'_> {
     }
 }
 
-impl Drop for Waiter<'_> {
+impl Drop for QueuedWaiter<'_> {
     fn drop(&mut self) {
         let mut line = self.queue.line.lock();
         if line.first_own() == Some(self.since) {

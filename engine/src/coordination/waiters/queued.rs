@@ -1,28 +1,28 @@
 //! The line of waiters for holders outside this process, such as the clients of a node's API.
 //!
-//! Uses [`Delegated`](crate::lease::Delegated). Tests: `engine/node/src/http/services/leases/tests`.
+//! Uses [`Delegated`](crate::lease::DelegatedLeases). Tests: `engine/node/src/http/services/leases/tests`.
 
 use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
-use coordproto::waiters::Notice;
+use coordproto::waiters::WaiterNotice;
 use futures_util::FutureExt;
 
 use super::{Queues, WaitError, WaitLimits, WaitingRequest};
 use crate::coordination::Coordination;
 use crate::env::Instant;
-use crate::lease::{ClaimMode, Grant, Handover, Occupant, check_has_deadline};
+use crate::lease::{ClaimMode, CurrentHolder, DelegatedGrant, HandoverResult, check_has_deadline};
 use crate::store::Store;
 
 /// Yes with the stored write, or no with the lease's holder.
-type Answer = Result<Grant, Occupant>;
+type QueuedAnswer = Result<DelegatedGrant, CurrentHolder>;
 
-/// As [`Delegated`](crate::lease::Delegated), with waiting and handing over.
-pub struct Queued<'a, S: Store>(pub(in crate::coordination) &'a Coordination<S>);
+/// As [`Delegated`](crate::lease::DelegatedLeases), with waiting and handing over.
+pub struct QueuedLeases<'a, S: Store>(pub(in crate::coordination) &'a Coordination<S>);
 
-impl<S: Store> Queued<'_, S> {
+impl<S: Store> QueuedLeases<'_, S> {
     fn queues(&self) -> &Queues {
         &self.0.0.queues
     }
@@ -37,7 +37,7 @@ impl<S: Store> Queued<'_, S> {
         until: Instant,
         limits: WaitLimits,
         is_stopping: &(dyn Fn() -> bool + Sync),
-    ) -> Result<Answer, WaitError> {
+    ) -> Result<QueuedAnswer, WaitError> {
         check_has_deadline(&terms.resource)?;
         let caller = terms.owner.clone();
         let wait = WaitingRequest {
@@ -53,7 +53,7 @@ impl<S: Store> Queued<'_, S> {
         Ok(answer.inspect(|grant| self.queues().note_grant(terms.resource.name(), grant)))
     }
 
-    /// See [`Delegated::renew`](crate::lease::Delegated::renew).
+    /// See [`Delegated::renew`](crate::lease::DelegatedLeases::renew).
     ///
     /// # Errors
     /// A seat or a presence; or unknown.
@@ -62,7 +62,7 @@ impl<S: Store> Queued<'_, S> {
         resource: &Resource,
         token: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Answer, Error> {
+    ) -> Result<QueuedAnswer, Error> {
         let answer = self.0.delegated().renew(resource, token, is_holder).await?;
         Ok(answer.inspect(|grant| self.queues().note_grant(resource.name(), grant)))
     }
@@ -76,7 +76,7 @@ impl<S: Store> Queued<'_, S> {
         resource: &Resource,
         token: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Answer, Error> {
+    ) -> Result<QueuedAnswer, Error> {
         let name = resource.name();
         let queues = self.queues();
         let mut tenure = queues.take_grant(name, |grant| grant.epoch == token && is_holder(&grant.owner, grant.ttl));
@@ -88,10 +88,10 @@ impl<S: Store> Queued<'_, S> {
         let offer = tenure.as_ref().and_then(|tenure| queues.offer(name, tenure.version));
         let answer = match tenure.zip(offer) {
             Some((tenure, offer)) => {
-                let mut handover = Handover::Unknown;
+                let mut handover = HandoverResult::Unknown;
                 let offer = offer.inspect(|answer| handover = *answer);
                 let answer = self.0.delegated().hand_over(resource, tenure, offer).await?;
-                if answer.is_ok() && handover != Handover::Stored {
+                if answer.is_ok() && handover != HandoverResult::Stored {
                     self.tell_released(resource, token).await;
                 }
                 answer
@@ -105,7 +105,7 @@ impl<S: Store> Queued<'_, S> {
     ///
     /// # Errors
     /// A seat or a presence; or unknown.
-    pub async fn end(&self, resource: &Resource, token: u64) -> Result<Answer, Error> {
+    pub async fn end(&self, resource: &Resource, token: u64) -> Result<QueuedAnswer, Error> {
         self.write_release(resource, token, |_, _| true).await
     }
 
@@ -115,8 +115,8 @@ impl<S: Store> Queued<'_, S> {
         resource: &Resource,
         token: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
-    ) -> Result<Answer, Error> {
-        self.queues().tell(resource.name(), &Notice::Releasing(token)).await;
+    ) -> Result<QueuedAnswer, Error> {
+        self.queues().tell(resource.name(), &WaiterNotice::Releasing(token)).await;
         let answer = self.0.delegated().release(resource, token, is_holder).await?;
         if answer.is_ok() {
             self.tell_released(resource, token).await;
@@ -126,15 +126,15 @@ impl<S: Store> Queued<'_, S> {
 
     async fn tell_released(&self, resource: &Resource, token: u64) {
         let release = self.0.0.leases.known_release(resource);
-        self.queues().tell(resource.name(), &Notice::Released(token, release)).await;
+        self.queues().tell(resource.name(), &WaiterNotice::Released(token, release)).await;
     }
 }
 
 /// For the tests of this workspace.
 #[cfg(feature = "simulation")]
-impl<'a, S: Store> Queued<'a, S> {
+impl<'a, S: Store> QueuedLeases<'a, S> {
     /// Sends a notice to the waiters of a lease.
-    pub async fn tell(&self, name: &str, notice: &Notice) {
+    pub async fn tell(&self, name: &str, notice: &WaiterNotice) {
         self.queues().tell(name, notice).await;
     }
 

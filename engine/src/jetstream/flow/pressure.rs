@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::distance::Distance;
+use crate::distance::BrokerDistance;
 use crate::env::Instant;
 
 /// A request that takes longer is slow, unless the distance explains it.
@@ -32,7 +32,7 @@ const SERIES_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// A level that rises after a period with mostly slow requests, and falls after any other.
 #[derive(Default)]
-struct Level {
+struct PressureLevel {
     level: u32,
     /// When the period began.
     since: Option<Instant>,
@@ -40,7 +40,7 @@ struct Level {
     slow: u32,
 }
 
-impl Level {
+impl PressureLevel {
     fn at(&self, now: Instant) -> u32 {
         if self.since.is_some_and(|since| now.since(since) < REMEMBERED) { self.level } else { 0 }
     }
@@ -53,7 +53,7 @@ impl Level {
             // A quiet connection has long periods, and recovers in as many seconds as a busy one.
             let fall = u32::try_from(length.as_secs()).unwrap_or(u32::MAX);
             let level = if self.slow * 2 > self.samples { self.at(now) + 1 } else { self.at(now).saturating_sub(fall) };
-            *self = Level { level: level.min(LEVEL_MAX), since: Some(now), samples: 0, slow: 0 };
+            *self = PressureLevel { level: level.min(LEVEL_MAX), since: Some(now), samples: 0, slow: 0 };
         }
     }
 }
@@ -99,15 +99,15 @@ impl FailureSeries {
 
 /// The replies of one stream's leader. It has its own queue, so it can fall behind while the other streams are fast.
 #[derive(Default)]
-pub(super) struct Leader {
+pub(super) struct LeaderPressure {
     pub(super) answered_at: Option<Instant>,
     /// A leader that is cut off still answers reads and refuses writes for a while, so only a stored write ends this series.
     failed_writes: FailureSeries,
     failed_reads: FailureSeries,
-    work: Level,
+    work: PressureLevel,
 }
 
-impl Leader {
+impl LeaderPressure {
     pub(super) fn note_reply(&mut self, now: Instant) {
         self.answered_at = Some(now);
         self.failed_reads.end(now);
@@ -127,22 +127,22 @@ impl Leader {
 }
 
 #[derive(Default)]
-pub(super) struct Pressure {
+pub(super) struct ConnectionPressure {
     /// By the time at the brokers, with or without a reply. The limits follow it. The wait for a permit is left out, because
     /// lower limits would raise it.
-    sent: Level,
+    sent: PressureLevel,
     /// By the time until a reply. Brokers without a quorum give none, so they do not count as overloaded.
-    answered: Level,
+    answered: PressureLevel,
     /// By `STREAM.INFO` alone. A broker serves it only while no other API request waits, so it starves while most requests are fast.
-    info: Level,
+    info: PressureLevel,
     /// When a leader of any stream last replied.
     pub(super) replied_at: Option<Instant>,
-    distance: Distance,
+    distance: BrokerDistance,
 }
 
-impl Pressure {
-    pub(super) fn at(distance: Distance) -> Pressure {
-        Pressure { distance, ..Pressure::default() }
+impl ConnectionPressure {
+    pub(super) fn at(distance: BrokerDistance) -> ConnectionPressure {
+        ConnectionPressure { distance, ..ConnectionPressure::default() }
     }
 
     fn slow(&self) -> Duration {

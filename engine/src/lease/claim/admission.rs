@@ -3,26 +3,26 @@
 //! Uses [`coordproto::lease::step`]. Tests: `tests/src/cases/lease_claim.rs` and `lease_bound.rs`.
 
 use coordproto::answer::{Cause, Error, Landing, Unknown};
-use coordproto::lease::{Step, step};
+use coordproto::lease::{ClaimStep, step};
 use coordproto::record::lease::{LeaseRecord, PROTOCOL, TenureValue};
 
-use super::{Claim, ClaimAttempt, ClaimMode, Refusal, RoundOutcome, RoundStart};
-use crate::lease::expected::Expected;
+use super::{ClaimAttempt, ClaimMode, LeaseClaim, Refusal, RoundOutcome, RoundStart};
+use crate::lease::expected::ExpectedRecord;
 use crate::lease::held::{LastWrite, SendTime, TenureStanding};
 use crate::lease::records::FoundRecord;
-use crate::lease::rollback::Predecessor;
-use crate::store::{Bucket, Put};
+use crate::lease::rollback::ReplacedVersion;
+use crate::store::{Bucket, PutAnswer};
 
 /// Whether a round goes on to its write.
-pub(super) enum Admission {
+pub(super) enum ClaimAdmission {
     /// The claim may begin a new tenure over this version.
-    Replaces(Predecessor),
+    Replaces(ReplacedVersion),
     EndsRound(RoundOutcome),
 }
 
 impl<B: Bucket> ClaimAttempt<'_, B> {
     /// Decides whether this claim may begin a new tenure. If not, it finishes the round.
-    pub(super) async fn admit(&mut self, start: RoundStart) -> Result<Admission, Error> {
+    pub(super) async fn admit(&mut self, start: RoundStart) -> Result<ClaimAdmission, Error> {
         let inner = self.inner;
         let resource = &self.terms.resource;
         let found = match start {
@@ -32,28 +32,29 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
                 inner.read_record(resource).await?
             }
         };
-        let predecessor = found
-            .as_ref()
-            .map_or(Predecessor::ABSENT, |found| Predecessor { revision: found.revision, epoch: found.token() });
+        let predecessor = found.as_ref().map_or(ReplacedVersion::ABSENT, |found| ReplacedVersion {
+            revision: found.revision,
+            epoch: found.token(),
+        });
         let Some((found, record)) = found.as_ref().and_then(|found| Some((found, found.record.as_ref()?))) else {
             self.check_absence()?;
             self.rollback.set_forbidden(false);
-            return Ok(Admission::Replaces(predecessor));
+            return Ok(ClaimAdmission::Replaces(predecessor));
         };
         // An earlier round of this claim may have stored a record that it could not grant.
         if self.is_offered(predecessor) || self.rollback.has_written(record) {
-            return Ok(Admission::Replaces(predecessor));
+            return Ok(ClaimAdmission::Replaces(predecessor));
         }
         let is_live = found.live && !inner.presence_has_ended(found).await?;
         match step(Some(record), is_live, &self.terms.owner) {
-            Step::Refuse { by, epoch } => Ok(self.refuse(by, epoch)),
-            Step::Extend { epoch } => self.admit_own(found, record, epoch).await,
-            Step::Win => {
+            ClaimStep::Refuse { by, epoch } => Ok(self.refuse(by, epoch)),
+            ClaimStep::Extend { epoch } => self.admit_own(found, record, epoch).await,
+            ClaimStep::Win => {
                 if record.owner.is_some() && record.under.is_none() {
                     self.check_absence()?;
                 }
                 self.rollback.set_forbidden(false);
-                Ok(Admission::Replaces(predecessor))
+                Ok(ClaimAdmission::Replaces(predecessor))
             }
         }
     }
@@ -67,16 +68,21 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         Ok(())
     }
 
-    fn refuse(&self, by: &str, epoch: Option<u64>) -> Admission {
+    fn refuse(&self, by: &str, epoch: Option<u64>) -> ClaimAdmission {
         // The caller will probably ask again, and a write would only be refused.
-        self.inner.expect(&self.terms.resource, Expected::SomeRecord);
-        Admission::EndsRound(RoundOutcome::Done(Claim::Refused(Refusal::Held { by: by.to_owned(), epoch })))
+        self.inner.expect(&self.terms.resource, ExpectedRecord::SomeRecord);
+        ClaimAdmission::EndsRound(RoundOutcome::Done(LeaseClaim::Refused(Refusal::Held { by: by.to_owned(), epoch })))
     }
 
     /// Decides about a live record that another claim of the same owner has written.
-    async fn admit_own(&mut self, found: &FoundRecord, record: &LeaseRecord, epoch: u64) -> Result<Admission, Error> {
+    async fn admit_own(
+        &mut self,
+        found: &FoundRecord,
+        record: &LeaseRecord,
+        epoch: u64,
+    ) -> Result<ClaimAdmission, Error> {
         self.expects_progress = true;
-        let replaces = Admission::Replaces(Predecessor { revision: found.revision, epoch: Some(epoch) });
+        let replaces = ClaimAdmission::Replaces(ReplacedVersion { revision: found.revision, epoch: Some(epoch) });
         let standing = self.inner.tenures.standing(&self.terms.resource, epoch, &self.inner.env);
         if standing == TenureStanding::Over {
             // The holder has stopped, but the broker has not removed the record yet. A new tenure needs a new token.
@@ -98,7 +104,7 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         {
             return Ok(replaces);
         }
-        self.extend(found.revision, record, epoch).await.map(Admission::EndsRound)
+        self.extend(found.revision, record, epoch).await.map(ClaimAdmission::EndsRound)
     }
 
     /// Gives a new deadline to the lease that this claim's owner already holds.
@@ -119,15 +125,15 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         let sent = SendTime::now(env);
         Ok(match self.put_record(value.clone(), over).await? {
             // The reply took a whole TTL, so the lease may have expired already.
-            Put::Stored(_) if env.now() >= sent.at + terms.ttl => {
+            PutAnswer::Stored(_) if env.now() >= sent.at + terms.ttl => {
                 self.landing = Landing::InFlight;
                 RoundOutcome::Retry(RoundStart::READING)
             }
-            Put::Stored(revision) => {
+            PutAnswer::Stored(revision) => {
                 let restarts = self.restarts();
                 self.grant(epoch, LastWrite { ttl: terms.ttl, restarts, revision, value, sent, next_sent: None, base })
             }
-            Put::Conflict(found) => RoundOutcome::Retry(RoundStart::Found(found)),
+            PutAnswer::Conflict(found) => RoundOutcome::Retry(RoundStart::Found(found)),
         })
     }
 }

@@ -11,10 +11,10 @@ use coordproto::lease::LeaseRequest;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 
-use super::{Claim, ClaimMode};
-use crate::lease::operation::Family;
-use crate::lease::{Lease, Leases};
-use crate::metrics::answers::Answer;
+use super::{ClaimMode, LeaseClaim};
+use crate::lease::operation::LeaseOperation;
+use crate::lease::{Leases, Tenure};
+use crate::metrics::answers::OperationEnd;
 use crate::store::Store;
 
 /// The most claims in one burst. A larger one would wait in the connection's queue, and use up its deadline there.
@@ -28,20 +28,24 @@ impl<S: Store> Leases<S> {
     ///
     /// It renews nothing, so a lease of the first burst is as old as the whole call when it returns. Dropping the future
     /// rolls back the claims under way, and leaves the granted leases to expire.
-    pub async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<Claim, Error>> {
+    pub async fn claim_all(&self, requests: &[LeaseRequest]) -> Vec<Result<LeaseClaim, Error>> {
         self.collect_claims(requests, |terms| self.claim_as(terms, ClaimMode::Own)).await
     }
 
     /// As [`Leases::claim_all`], with each answer that of [`Leases::claim_under`].
-    pub async fn claim_all_under(&self, presence: &Lease, requests: &[LeaseRequest]) -> Vec<Result<Claim, Error>> {
+    pub async fn claim_all_under(
+        &self,
+        presence: &Tenure,
+        requests: &[LeaseRequest],
+    ) -> Vec<Result<LeaseClaim, Error>> {
         self.collect_claims(requests, |terms| self.claim_under(presence, terms)).await
     }
 
-    async fn collect_claims<'a, F: Future<Output = Result<Claim, Error>>>(
+    async fn collect_claims<'a, F: Future<Output = Result<LeaseClaim, Error>>>(
         &self,
         requests: &'a [LeaseRequest],
         claim: impl Fn(&'a LeaseRequest) -> F,
-    ) -> Vec<Result<Claim, Error>> {
+    ) -> Vec<Result<LeaseClaim, Error>> {
         let mut answers = Vec::with_capacity(requests.len());
         self.claim_in_bursts(requests, claim, |place, answer| answers.push((place, answer))).await;
         answers.sort_unstable_by_key(|(place, _)| *place);
@@ -82,7 +86,7 @@ impl<S: Store> Leases<S> {
         if let Err(bad_terms) = self.check_terms(terms) {
             return bad_terms;
         }
-        self.count_unsent(Family::Claim, Answer::Timeout);
+        self.count_unsent(LeaseOperation::Claim, OperationEnd::Timeout);
         Unknown::settled("claim", terms.resource.name(), Cause::Timeout).into()
     }
 }

@@ -11,15 +11,15 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::env::Env;
-use crate::lease::{CHECK_LIFETIME, Config, Renew};
-use crate::store::counting::Counting;
-use crate::store::faulty::{Fault, Faulty, Verb};
-use crate::store::memory::Memory;
+use crate::lease::{CHECK_LIFETIME, LeaseConfig, RenewAnswer};
+use crate::store::counting::CountingStore;
+use crate::store::faulty::{BucketVerb, Fault, FaultyStore};
+use crate::store::memory::MemoryStore;
 
 #[tokio::test(start_paused = true)]
 async fn record_that_certainly_fits_is_within_the_limit() {
     let env = Env::seeded(1);
-    let leases = Leases::open(env.clone(), &Memory::new(env), &Config::default()).await.unwrap();
+    let leases = Leases::open(env.clone(), &MemoryStore::new(env), &LeaseConfig::default()).await.unwrap();
     for text in ["a".to_owned(), "\u{1}".repeat(300)] {
         let terms = LeaseRequest::new(Resource::parse(&format!("a:{text}")).unwrap(), text, Duration::MAX);
         let bytes = encoded_len(&leases.inner.largest_record(&terms));
@@ -61,22 +61,22 @@ async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
     let env = Env::seeded(1);
     let away = Arc::new(Mutex::new(false));
     let is_away = away.clone();
-    let faults = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| match call.verb {
-        Verb::Put if *is_away.lock() => Fault::DropRequest,
+    let faults = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call| match call.verb {
+        BucketVerb::Put if *is_away.lock() => Fault::DropRequest,
         _ => Fault::None,
     });
-    let config = Config { replicas: 1, ..Config::default() };
+    let config = LeaseConfig { replicas: 1, ..LeaseConfig::default() };
     let leases = Leases::open(env.clone(), &faults, &config).await.unwrap();
     let ask = LeaseRequest::new(Resource::parse("seat:a").unwrap(), "n1:1", config.lease_ttl);
-    let Claim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is free") };
+    let LeaseClaim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is free") };
     let epoch = lease.epoch();
     *away.lock() = true;
     env.sleep_until(lease.good_until()).await;
-    assert_eq!(leases.renew(&lease).await, Ok(Renew::Lost));
+    assert_eq!(leases.renew(&lease).await, Ok(RenewAnswer::Lost));
     drop(lease);
     *away.lock() = false;
     assert!(leases.get(&ask.resource).await.unwrap().is_some(), "the record is still there");
-    let Claim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is the same owner's") };
+    let LeaseClaim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is the same owner's") };
     assert!(lease.epoch() > epoch);
 }
 
@@ -84,24 +84,24 @@ async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
 #[tokio::test(start_paused = true)]
 async fn claim_while_another_write_is_in_process_waits_until_its_deadline() {
     let env = Env::seeded(1);
-    let store = Memory::new(env.clone());
+    let store = MemoryStore::new(env.clone());
     let under_way = Arc::new(Mutex::new(0));
     let left = under_way.clone();
-    let faults = Faulty::new(store.clone(), env.clone(), move |call| {
+    let faults = FaultyStore::new(store.clone(), env.clone(), move |call| {
         let mut left = left.lock();
-        if call.verb != Verb::Put || !call.bucket.ends_with("leases") || *left == 0 {
+        if call.verb != BucketVerb::Put || !call.bucket.ends_with("leases") || *left == 0 {
             return Fault::None;
         }
         *left -= 1;
         Fault::InProcess
     });
-    let config = Config { replicas: 1, ..Config::default() };
+    let config = LeaseConfig { replicas: 1, ..LeaseConfig::default() };
     let rival = Leases::open(env.clone(), &store, &config).await.unwrap();
     let leases = Leases::open(env.clone(), &faults, &config).await.unwrap();
     let terms = |name: &str, owner: &str| LeaseRequest::new(Resource::parse(name).unwrap(), owner, config.lease_ttl);
 
     *under_way.lock() = 12;
-    assert!(matches!(leases.claim(&terms("seat:a", "n1:1")).await.unwrap(), Claim::Held(_)), "the rival gave up");
+    assert!(matches!(leases.claim(&terms("seat:a", "n1:1")).await.unwrap(), LeaseClaim::Held(_)), "the rival gave up");
     *under_way.lock() = 10_000;
     let ask = terms("seat:b", "n2:1");
     let later = async {
@@ -109,8 +109,8 @@ async fn claim_while_another_write_is_in_process_waits_until_its_deadline() {
         rival.claim(&ask).await.unwrap()
     };
     let (told, won) = join(Box::pin(leases.claim(&terms("seat:b", "n1:1"))), later).await;
-    let Claim::Held(won) = won else { panic!("the seat is free") };
-    let Claim::Refused(Refusal::Held { by, epoch }) = told.unwrap() else { panic!("the rival holds it") };
+    let LeaseClaim::Held(won) = won else { panic!("the seat is free") };
+    let LeaseClaim::Refused(Refusal::Held { by, epoch }) = told.unwrap() else { panic!("the rival holds it") };
     assert_eq!((by, epoch), ("n2:1".to_owned(), Some(won.epoch())));
     let ask = terms("seat:c", "n1:1");
     let by = leases.inner.bucket(&ask.resource).deadline();
@@ -125,22 +125,22 @@ fn lock_for(owner: &str) -> LeaseRequest {
     LeaseRequest::new(Resource::parse("lock:a").unwrap(), owner, Duration::from_secs(600))
 }
 
-async fn held<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Lease {
+async fn held<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Tenure {
     match leases.claim(terms).await.unwrap() {
-        Claim::Held(lease) => lease,
-        Claim::Refused(refusal) => panic!("{refusal}"),
+        LeaseClaim::Held(lease) => lease,
+        LeaseClaim::Refused(refusal) => panic!("{refusal}"),
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn offer_is_replaced_in_one_write_or_after_a_read_under_a_new_base() {
     let env = Env::seeded(1);
-    let store = Memory::new(env.clone());
-    let counting = Counting::new(store.clone());
-    let leases = Leases::open(env.clone(), &counting, &Config::default()).await.unwrap();
-    let take_over = async |from: &Lease, owner: &str| {
+    let store = MemoryStore::new(env.clone());
+    let counting = CountingStore::new(store.clone());
+    let leases = Leases::open(env.clone(), &counting, &LeaseConfig::default()).await.unwrap();
+    let take_over = async |from: &Tenure, owner: &str| {
         let answer = leases.claim_offered(&lock_for(owner), ClaimMode::Own, from.last_version()).await.unwrap();
-        let Claim::Held(lease) = answer.claim else { panic!("it was offered") };
+        let LeaseClaim::Held(lease) = answer.claim else { panic!("it was offered") };
         assert!(answer.has_replaced && lease.epoch() > from.epoch());
         lease
     };
@@ -162,8 +162,8 @@ async fn offer_is_replaced_in_one_write_or_after_a_read_under_a_new_base() {
 async fn offer_from_before_a_loss_replaces_no_live_lease() {
     for waiter_knows_new_base in [false, true] {
         let env = Env::seeded(1);
-        let store = Memory::new(env.clone());
-        let open = async || Leases::open(env.clone(), &store, &Config::default()).await.unwrap();
+        let store = MemoryStore::new(env.clone());
+        let open = async || Leases::open(env.clone(), &store, &LeaseConfig::default()).await.unwrap();
         let holder = open().await;
         let early_waiter = open().await;
         let duties = &holder.inner.duties;
@@ -179,7 +179,7 @@ async fn offer_from_before_a_loss_replaces_no_live_lease() {
 
         let waiter = if waiter_knows_new_base { open().await } else { early_waiter };
         let answer = waiter.claim_offered(&lock_for("n3:1"), ClaimMode::Own, offer).await.unwrap();
-        let Claim::Refused(refusal) = answer.claim else { panic!("two holders") };
+        let LeaseClaim::Refused(refusal) = answer.claim else { panic!("two holders") };
         assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(live.epoch()) });
         assert!(!answer.has_replaced);
     }

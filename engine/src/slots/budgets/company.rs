@@ -12,20 +12,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Landing, Unknown};
-use coordproto::batch::{Item, NAMED_S, Reply};
+use coordproto::batch::{BatchReply, NAMED_S, PendingCharge};
 use coordproto::key::Key;
-use coordproto::reserve::{self, Order, Replied};
-use coordproto::tally::Charged;
+use coordproto::reserve::{self, BudgetWrite, BudgetWriteReply};
+use coordproto::tally::ChargeResult;
 use futures_util::StreamExt;
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::counter::{CHARGE_WITHIN, record, unwritten};
-use crate::election;
 use crate::env::Instant;
-use crate::store::modify::{Begin, Step, change};
-use crate::store::{Asked, Bucket, Last, Write};
+use crate::failover;
+use crate::store::modify::{FirstRequest, ModifyStep, change};
+use crate::store::{Bucket, IncomingRequest, NewestVersion, WriteContent};
 use crate::tasks::Task;
 
 /// How long a sender waits for one reply of the process that counts.
@@ -57,22 +57,22 @@ const SILENCES: u32 = 3;
 pub(super) const JUDGE_COUNTED: &str = "judge counted charge";
 
 /// The company's record, as one process writes it.
-pub(super) struct Company<B> {
+pub(super) struct SharedWriter<B> {
     bucket: B,
     key: Key,
     /// This process, in batches and in the record.
     name: u64,
-    state: Mutex<State>,
+    state: Mutex<SharedWriterState>,
 }
 
 #[derive(Default)]
-struct State {
+struct SharedWriterState {
     /// The number of the last batch.
     number: u64,
     /// The newest revision known.
     revision: u64,
     /// The record as it was last read or written here.
-    last: Option<(Last, Instant)>,
+    last: Option<(NewestVersion, Instant)>,
     /// The other process that counts, and the last news of it.
     counter: Option<(u64, Instant)>,
     /// A process that counts and does not reply to this one. It is not asked until then.
@@ -82,7 +82,7 @@ struct State {
     /// When the last write for several processes began.
     wrote_for_several: Option<Instant>,
     /// The batches to write. A task runs while there are any.
-    inbox: Vec<Waiting>,
+    inbox: Vec<QueuedWrite>,
     /// When the first of these batches arrived.
     waits_since: Option<Instant>,
     runs: bool,
@@ -91,29 +91,29 @@ struct State {
 }
 
 /// A batch to write.
-struct Waiting {
-    order: Arc<Order>,
+struct QueuedWrite {
+    order: Arc<BudgetWrite>,
     /// Whether other processes may have it too.
     shared: bool,
     /// The process that should have counted it.
-    silent: Option<Silent>,
-    answer: Answer,
+    silent: Option<SilentWriter>,
+    answer: WriteAnswer,
     /// Until when its charges wait for a leader.
     until: Option<Instant>,
 }
 
-enum Answer {
+enum WriteAnswer {
     /// This process made the batch.
-    Here(oneshot::Sender<Result<Replied, Unknown>>),
+    Here(oneshot::Sender<Result<BudgetWriteReply, Unknown>>),
     /// Another process did, and waits for the reply.
-    There(Asked),
+    There(IncomingRequest),
     /// Another process did. It knows that the write takes long, and will ask again.
     Busy,
 }
 
 /// A process that counts and did not reply.
 #[derive(Clone)]
-struct Silent {
+struct SilentWriter {
     counter: u64,
     /// The newest revision known when it was asked. `None` if the process has ended.
     revision: Option<u64>,
@@ -121,11 +121,11 @@ struct Silent {
     times: u32,
 }
 
-impl<B: Bucket> Company<B> {
-    pub(super) fn new(bucket: B, key: Key) -> Company<B> {
+impl<B: Bucket> SharedWriter<B> {
+    pub(super) fn new(bucket: B, key: Key) -> SharedWriter<B> {
         // Processes with the same random numbers start at different instants.
         let drawn = bucket.env().random() ^ bucket.env().wall().as_nanosecond() as u64;
-        Company { bucket, key, name: (drawn >> 11) | 1, state: Mutex::default() }
+        SharedWriter { bucket, key, name: (drawn >> 11) | 1, state: Mutex::default() }
     }
 
     /// Whether other processes send their batches to this one.
@@ -138,9 +138,9 @@ impl<B: Bucket> Company<B> {
     ///
     /// # Errors
     /// Unknown for all of them.
-    pub(super) async fn count(self: &Arc<Self>, mut order: Order) -> Result<Vec<Charged>, Unknown> {
+    pub(super) async fn count(self: &Arc<Self>, mut order: BudgetWrite) -> Result<Vec<ChargeResult>, Unknown> {
         let env = self.bucket.env();
-        let until = election::deadline(env.now() + CHARGE_WITHIN);
+        let until = failover::deadline(env.now() + CHARGE_WITHIN);
         let (mut order, mut to) = {
             let mut state = self.state.lock();
             state.number += 1;
@@ -150,7 +150,7 @@ impl<B: Bucket> Company<B> {
         };
         let unknown = |landing, cause| Unknown { op: "charge", resource: self.key.as_str().into(), cause, landing };
         let mut message = None::<Bytes>;
-        let mut silent = None::<Silent>;
+        let mut silent = None::<SilentWriter>;
         loop {
             let reply = if let Some(counter) = to.take() {
                 let known = self.state.lock().revision;
@@ -160,10 +160,10 @@ impl<B: Bucket> Company<B> {
                 });
                 match self.ask(counter, message, until).await {
                     Ok(reply) => reply,
-                    Err(Ended(ended)) => {
+                    Err(NoReply(ended)) => {
                         let times =
                             1 + silent.filter(|silent| silent.counter == counter).map_or(0, |silent| silent.times);
-                        silent = Some(Silent { counter, revision: (!ended).then_some(known), times });
+                        silent = Some(SilentWriter { counter, revision: (!ended).then_some(known), times });
                         continue;
                     }
                 }
@@ -173,10 +173,10 @@ impl<B: Bucket> Company<B> {
                 written.map_err(|unknown| unknown.after(after))?
             };
             match reply.reply {
-                Reply::Counted { before, .. } => return Ok(order.judge(before, &reply)),
-                Reply::Elsewhere(counter) => to = Some(counter).filter(|counter| *counter != self.name),
-                Reply::Busy => {}
-                Reply::Forgotten => {
+                BatchReply::Counted { before, .. } => return Ok(order.judge(before, &reply)),
+                BatchReply::Elsewhere(counter) => to = Some(counter).filter(|counter| *counter != self.name),
+                BatchReply::Busy => {}
+                BatchReply::Forgotten => {
                     // The next batch is written here first, and learns a newer revision.
                     self.state.lock().counter = None;
                     let unjudged = unknown(Landing::InFlight, Cause::Refused);
@@ -192,7 +192,7 @@ impl<B: Bucket> Company<B> {
     }
 
     /// Whether the record names this batch as counted.
-    async fn is_named(&self, order: &Order) -> Result<bool, Unknown> {
+    async fn is_named(&self, order: &BudgetWrite) -> Result<bool, Unknown> {
         let found = self.bucket.get(&self.key).await?;
         let record = record(found.as_ref().and_then(|version| version.value.as_ref()))
             .map_err(|cause| Unknown::settled("charge", self.key.as_str(), cause))?;
@@ -201,7 +201,7 @@ impl<B: Bucket> Company<B> {
     }
 
     /// Sends a batch to the process that counts.
-    async fn ask(&self, counter: u64, message: &Bytes, until: Instant) -> Result<Replied, Ended> {
+    async fn ask(&self, counter: u64, message: &Bytes, until: Instant) -> Result<BudgetWriteReply, NoReply> {
         let env = self.bucket.env();
         let patience = until.min(env.now() + self.bucket.notes().distance.allow(BUSY_FOR, 4));
         loop {
@@ -209,13 +209,13 @@ impl<B: Bucket> Company<B> {
                 until.min(env.now() + BUSY_AFTER + self.bucket.notes().distance.allow(REPLY_WITHIN - BUSY_AFTER, 1));
             let reply = match self.bucket.ask(&counter.to_string(), message.clone(), by).await {
                 Ok(reply) => reply,
-                Err(unknown) => return Err(Ended(unknown.cause == Cause::NoResponders)),
+                Err(unknown) => return Err(NoReply(unknown.cause == Cause::NoResponders)),
             };
-            match Replied::decode(&reply) {
-                Ok(Replied { reply: Reply::Busy, .. }) if env.now() < patience => {}
-                Ok(Replied { reply: Reply::Busy, .. }) | Err(_) => return Err(Ended(false)),
+            match BudgetWriteReply::decode(&reply) {
+                Ok(BudgetWriteReply { reply: BatchReply::Busy, .. }) if env.now() < patience => {}
+                Ok(BudgetWriteReply { reply: BatchReply::Busy, .. }) | Err(_) => return Err(NoReply(false)),
                 Ok(reply) => {
-                    if let Reply::Counted { revision, .. } = reply.reply {
+                    if let BatchReply::Counted { revision, .. } = reply.reply {
                         let mut state = self.state.lock();
                         state.revision = state.revision.max(revision);
                         state.counter = Some((counter, env.now()));
@@ -229,12 +229,13 @@ impl<B: Bucket> Company<B> {
     /// Writes a batch of this process, with those of others that wait here.
     async fn write_here(
         self: &Arc<Self>,
-        order: Arc<Order>,
+        order: Arc<BudgetWrite>,
         shared: bool,
-        silent: Option<Silent>,
-    ) -> Result<Replied, Unknown> {
+        silent: Option<SilentWriter>,
+    ) -> Result<BudgetWriteReply, Unknown> {
         let (answer, answered) = oneshot::channel();
-        let waiting = Waiting { order, shared, silent, answer: Answer::Here(answer), until: election::until() };
+        let waiting =
+            QueuedWrite { order, shared, silent, answer: WriteAnswer::Here(answer), until: failover::until() };
         if self.submit(waiting) && self.write_waiting().await {
             self.write_on();
         }
@@ -243,7 +244,7 @@ impl<B: Bucket> Company<B> {
     }
 
     /// Adds a batch to write. Returns whether the caller has to write it, because no task does.
-    fn submit(&self, waiting: Waiting) -> bool {
+    fn submit(&self, waiting: QueuedWrite) -> bool {
         let mut state = self.state.lock();
         let earlier = state.inbox.iter_mut().find(|earlier| earlier.order.batch.sender == waiting.order.batch.sender);
         match earlier {
@@ -280,11 +281,11 @@ impl<B: Bucket> Company<B> {
         let server = self.bucket.env().spawn(async move {
             while let Some(asked) = messages.next().await {
                 let Some(company) = company.upgrade() else { return };
-                match Order::decode(&asked.payload) {
+                match BudgetWrite::decode(&asked.payload) {
                     Ok(order) => {
                         let order = Arc::new(order);
-                        let answer = Answer::There(asked);
-                        if company.submit(Waiting { order, shared: true, silent: None, answer, until: None }) {
+                        let answer = WriteAnswer::There(asked);
+                        if company.submit(QueuedWrite { order, shared: true, silent: None, answer, until: None }) {
                             company.write_on();
                         }
                     }
@@ -298,12 +299,12 @@ impl<B: Bucket> Company<B> {
     }
 
     /// Takes the batches that wait. Returns them, and whether other processes made some of them.
-    fn take_waiting(&self) -> (Vec<Waiting>, bool) {
+    fn take_waiting(&self) -> (Vec<QueuedWrite>, bool) {
         let now = self.bucket.env().now();
         let mut state = self.state.lock();
         state.waits_since = None;
         let set = std::mem::take(&mut state.inbox);
-        let for_others = set.iter().any(|waiting| !matches!(waiting.answer, Answer::Here(_)));
+        let for_others = set.iter().any(|waiting| !matches!(waiting.answer, WriteAnswer::Here(_)));
         if for_others {
             state.counts_until = Some(now + NEWS_FOR);
         }
@@ -326,17 +327,17 @@ impl<B: Bucket> Company<B> {
             env.sleep_until(until).await;
         }
         let (mut set, for_others) = self.take_waiting();
-        let batches: Vec<(Arc<Order>, bool)> =
+        let batches: Vec<(Arc<BudgetWrite>, bool)> =
             set.iter().map(|waiting| (waiting.order.clone(), waiting.shared)).collect();
         let silent = set.iter_mut().find_map(|waiting| waiting.silent.take());
         let until = set.iter().filter_map(|waiting| waiting.until).max();
-        let mut writing = pin!(election::wait_until(until, self.write(&batches, silent)));
+        let mut writing = pin!(failover::wait_until(until, self.write(&batches, silent)));
         let written = loop {
             match env.within(env.now() + BUSY_AFTER, &mut writing).await {
                 Ok(written) => break written,
                 Err(_) => {
                     let mut state = self.state.lock();
-                    set.iter_mut().chain(&mut state.inbox).for_each(Waiting::reply_busy);
+                    set.iter_mut().chain(&mut state.inbox).for_each(QueuedWrite::reply_busy);
                 }
             }
         };
@@ -349,13 +350,13 @@ impl<B: Bucket> Company<B> {
         state.runs
     }
 
-    fn answer(&self, set: Vec<Waiting>, written: Result<Vec<Replied>, Unknown>) {
+    fn answer(&self, set: Vec<QueuedWrite>, written: Result<Vec<BudgetWriteReply>, Unknown>) {
         let mut replies = match written {
             Ok(replies) => replies.into_iter(),
             Err(unknown) => {
                 // Other processes get no reply, and read the record.
                 for waiting in set {
-                    if let Answer::Here(answer) = waiting.answer {
+                    if let WriteAnswer::Here(answer) = waiting.answer {
                         drop(answer.send(Err(unknown.clone())));
                     }
                 }
@@ -379,15 +380,15 @@ impl<B: Bucket> Company<B> {
     /// Counts all batches in one write, unless another process counts. Returns a reply to each.
     async fn write(
         self: &Arc<Self>,
-        batches: &[(Arc<Order>, bool)],
-        silent: Option<Silent>,
-    ) -> Result<Vec<Replied>, Unknown> {
+        batches: &[(Arc<BudgetWrite>, bool)],
+        silent: Option<SilentWriter>,
+    ) -> Result<Vec<BudgetWriteReply>, Unknown> {
         let env = self.bucket.env();
         let now = env.now();
         let counts = self.state.lock().counts_until.is_some_and(|until| now < until);
         let mut counts = (counts || silent.is_some()) && self.serve().await;
         // A refusal may write nothing. It then relies on the version, which must be current.
-        let refuses = batches.iter().any(|(order, _)| order.batch.items.iter().any(Item::is_refusal));
+        let refuses = batches.iter().any(|(order, _)| order.batch.items.iter().any(PendingCharge::is_refusal));
         let (mut begin, avoided) = {
             let mut state = self.state.lock();
             let revision = state.revision;
@@ -395,9 +396,9 @@ impl<B: Bucket> Company<B> {
                 !refuses && silent.is_none() && last.version.revision == revision && now.since(*at) < NEWS_FOR
             });
             let avoided = state.avoided.filter(|(_, until)| now < *until).map(|(avoided, _)| avoided);
-            (last.map_or(Begin::Reading, |(last, _)| Begin::Found(Some(last))), avoided)
+            (last.map_or(FirstRequest::Reading, |(last, _)| FirstRequest::Found(Some(last))), avoided)
         };
-        let until = election::deadline(now + CHARGE_WITHIN);
+        let until = failover::deadline(now + CHARGE_WITHIN);
         let mut decisions = 0;
         let mut elsewhere = None;
         let mut beside = None;
@@ -406,7 +407,7 @@ impl<B: Bucket> Company<B> {
             let counted = change(&self.bucket, &self.key, begin, Some(until), |stands| {
                 decisions += 1;
                 if decisions == 2 && !counts {
-                    return Ok(Step::Keep(None));
+                    return Ok(ModifyStep::Keep(None));
                 }
                 let record = record(stands.and_then(|version| version.value.as_ref()))?;
                 let (revision, written) =
@@ -428,24 +429,28 @@ impl<B: Bucket> Company<B> {
                         }
                         _ => {
                             elsewhere = Some(counter);
-                            let reply = |(order, _): &(Arc<Order>, bool)| {
-                                Ok(order.find(record, revision)?.unwrap_or_else(|| Reply::Elsewhere(counter).into()))
+                            let reply = |(order, _): &(Arc<BudgetWrite>, bool)| {
+                                Ok(order
+                                    .find(record, revision)?
+                                    .unwrap_or_else(|| BatchReply::Elsewhere(counter).into()))
                             };
-                            return Ok(Step::Keep(Some(batches.iter().map(reply).collect::<Result<_, Cause>>()?)));
+                            return Ok(ModifyStep::Keep(Some(
+                                batches.iter().map(reply).collect::<Result<_, Cause>>()?,
+                            )));
                         }
                     }
                 }
                 let named = Vec::from_iter(batches.iter().map(|(order, shared)| (&**order, *shared)));
                 let (counted, replies) = reserve::count(record.as_ref(), revision, written, &named)?;
-                let Some(mut counted) = counted else { return Ok(Step::Keep(Some(replies))) };
+                let Some(mut counted) = counted else { return Ok(ModifyStep::Keep(Some(replies))) };
                 // A process that counts and is alive names itself again.
                 counted.batches.counter = if counts && beside.is_none() { self.name } else { 0 };
-                Ok(Step::Put(Write::Value(counted.encode()), Some(replies)))
+                Ok(ModifyStep::Put(WriteContent::Value(counted.encode()), Some(replies)))
             });
             match counted.await.map_err(|error| unwritten(&self.key, error))? {
                 (Some(replies), left) => break (replies, left),
                 // Another process wrote at the same time. The next write may name this one, so it must receive batches before.
-                (None, left) => (counts, begin) = (self.serve().await, Begin::Found(left.last(&self.bucket))),
+                (None, left) => (counts, begin) = (self.serve().await, FirstRequest::Found(left.last(&self.bucket))),
             }
         };
         let now = env.now();
@@ -454,7 +459,8 @@ impl<B: Bucket> Company<B> {
         // Lower than before if the store went back to an older copy.
         state.revision = revision;
         // The kept version has this machine's time. By a wrong one, the next write would forget batches that are under way.
-        let is_in_step = |last: &Last| last.version.written.duration_since(replaced_at).as_secs().abs() < NAMED_S / 2;
+        let is_in_step =
+            |last: &NewestVersion| last.version.written.duration_since(replaced_at).as_secs().abs() < NAMED_S / 2;
         state.last = left.last(&self.bucket).filter(is_in_step).map(|last| (last, now));
         state.counter = elsewhere.map(|counter| (counter, now));
         if let Some(counter) = beside
@@ -469,7 +475,7 @@ impl<B: Bucket> Company<B> {
             state.counts_until = Some(now + NEWS_FOR);
         }
         for reply in &mut replies {
-            if let Reply::Counted { revision: known, .. } = &mut reply.reply {
+            if let BatchReply::Counted { revision: known, .. } = &mut reply.reply {
                 *known = revision;
             }
         }
@@ -478,35 +484,35 @@ impl<B: Bucket> Company<B> {
 }
 
 /// No reply from the process that counts, and whether it has ended.
-struct Ended(bool);
+struct NoReply(bool);
 
-impl Silent {
+impl SilentWriter {
     /// Whether the record shows no sign of the process since it was asked.
     fn has_stopped(&self, revision: u64) -> bool {
         self.revision.is_none_or(|known| known == revision)
     }
 }
 
-impl Answer {
-    fn give(self, reply: Replied) {
+impl WriteAnswer {
+    fn give(self, reply: BudgetWriteReply) {
         match self {
             // The caller may be gone.
-            Answer::Here(answer) => drop(answer.send(Ok(reply))),
-            Answer::There(asked) => asked.reply(reply.encode()),
-            Answer::Busy => {}
+            WriteAnswer::Here(answer) => drop(answer.send(Ok(reply))),
+            WriteAnswer::There(asked) => asked.reply(reply.encode()),
+            WriteAnswer::Busy => {}
         }
     }
 }
 
-impl Waiting {
+impl QueuedWrite {
     fn reply_busy(&mut self) {
-        if let Answer::There(_) = self.answer {
-            std::mem::replace(&mut self.answer, Answer::Busy).give(Reply::Busy.into());
+        if let WriteAnswer::There(_) = self.answer {
+            std::mem::replace(&mut self.answer, WriteAnswer::Busy).give(BatchReply::Busy.into());
         }
     }
 }
 
-impl State {
+impl SharedWriterState {
     /// The other process that counts, if there was news of it lately.
     fn counter(&self, now: Instant) -> Option<u64> {
         let (counter, at) = self.counter?;

@@ -12,21 +12,21 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Landing, Unknown};
-use coordproto::batch::{Item, Reply};
+use coordproto::batch::{BatchReply, PendingCharge};
 use coordproto::key::Key;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use coordproto::record::budget::BudgetRecord;
-use coordproto::reserve::{self, Order};
-use coordproto::tally::Charged;
+use coordproto::reserve::{self, BudgetWrite};
+use coordproto::tally::ChargeResult;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::company::Company;
-use crate::election;
+use super::company::SharedWriter;
 use crate::env::Instant;
+use crate::failover;
 use crate::shared_check::SharedCheck;
-use crate::store::modify::{Begin, Step, change};
-use crate::store::{Bucket, Last, Write};
+use crate::store::modify::{FirstRequest, ModifyStep, change};
+use crate::store::{Bucket, NewestVersion, WriteContent};
 
 /// How long a charge waits for its result: longer than the election of a new leader.
 pub(super) const CHARGE_WITHIN: Duration = Duration::from_secs(12);
@@ -38,57 +38,57 @@ const GRACE: Duration = Duration::from_millis(500);
 const REMEMBERED: usize = 8192;
 
 /// Alive while the caller waits for the result.
-pub(super) type Caller = Weak<()>;
+pub(super) type CallerToken = Weak<()>;
 
 /// Receives the result of a charge.
-type Told = oneshot::Sender<Result<Charged, Unknown>>;
+type ResultSender = oneshot::Sender<Result<ChargeResult, Unknown>>;
 
 /// A change of a record.
-pub(super) enum Job {
-    Charge(Item),
-    Reservation(reserve::Step),
+pub(super) enum RecordChange {
+    Charge(PendingCharge),
+    Reservation(reserve::HoldChange),
 }
 
 /// A charge that waits for its write.
-struct Waiting {
-    job: Job,
+struct QueuedChange {
+    job: RecordChange,
     /// If this caller is gone, the charge is dropped. With `None` it always counts.
-    caller: Option<Caller>,
-    told: Told,
+    caller: Option<CallerToken>,
+    told: ResultSender,
     /// Until when its caller waits for a leader.
     until: Option<Instant>,
 }
 
-impl Waiting {
+impl QueuedChange {
     fn is_wanted(&self) -> bool {
         self.caller.as_ref().is_none_or(|caller| caller.strong_count() > 0)
     }
 }
 
 /// The budget records of a bucket, as one process writes them.
-pub(super) struct Counter<B> {
+pub(super) struct ChargeQueue<B> {
     pub(super) bucket: B,
     /// The most charges in one write.
     most: usize,
     /// Counts the company's charges together with other processes; `None` to write alone.
-    pub(super) company: Option<(Key, Arc<Company<B>>)>,
+    pub(super) company: Option<(Key, Arc<SharedWriter<B>>)>,
     /// The waiting charges of each record. Every entry has a running task.
-    queues: Mutex<HashMap<Key, VecDeque<Waiting>>>,
+    queues: Mutex<HashMap<Key, VecDeque<QueuedChange>>>,
     /// The records as this process last saw them. The next write replaces that version, and reads only after a conflict.
-    seen: Mutex<HashMap<Key, Option<Last>>>,
-    pub(super) company_read: SharedCheck<Result<Option<Version>, Unknown>>,
+    seen: Mutex<HashMap<Key, Option<NewestVersion>>>,
+    pub(super) company_read: SharedCheck<Result<Option<KeyVersion>, Unknown>>,
 }
 
-impl<B: Bucket> Counter<B> {
+impl<B: Bucket> ChargeQueue<B> {
     /// Combines charges. Those of the total at `key` are also combined with those of other processes.
-    pub(super) fn new(bucket: B, key: Key) -> Counter<B> {
-        let company = Arc::new(Company::new(bucket.clone(), key.clone()));
-        Counter { company: Some((key, company)), ..Counter::uncombined(bucket, usize::MAX) }
+    pub(super) fn new(bucket: B, key: Key) -> ChargeQueue<B> {
+        let company = Arc::new(SharedWriter::new(bucket.clone(), key.clone()));
+        ChargeQueue { company: Some((key, company)), ..ChargeQueue::uncombined(bucket, usize::MAX) }
     }
 
     /// Combines at most `most` charges of this process in one write.
-    pub(super) fn uncombined(bucket: B, most: usize) -> Counter<B> {
-        Counter {
+    pub(super) fn uncombined(bucket: B, most: usize) -> ChargeQueue<B> {
+        ChargeQueue {
             bucket,
             most,
             company: None,
@@ -105,11 +105,11 @@ impl<B: Bucket> Counter<B> {
     pub(super) async fn count(
         self: &Arc<Self>,
         key: &Key,
-        job: Job,
-        caller: Option<Caller>,
-    ) -> Result<Charged, Unknown> {
+        job: RecordChange,
+        caller: Option<CallerToken>,
+    ) -> Result<ChargeResult, Unknown> {
         let (told, answer) = oneshot::channel();
-        let waiting = Waiting { job, caller, told, until: election::until() };
+        let waiting = QueuedChange { job, caller, told, until: failover::until() };
         let begins = match self.queues.lock().entry(key.clone()) {
             Entry::Occupied(mut queue) => {
                 queue.get_mut().push_back(waiting);
@@ -122,12 +122,14 @@ impl<B: Bucket> Counter<B> {
         };
         if begins {
             // The task outlives this caller, because other callers join it. The number of attempts limits it.
-            self.bucket.env().detach(Work { counter: self.clone(), key: key.clone(), until: None, over: false }.run());
+            self.bucket
+                .env()
+                .detach(RecordWriter { counter: self.clone(), key: key.clone(), until: None, over: false }.run());
         }
         let unknown = |cause| Err(Unknown::in_flight("charge", key.as_str(), cause));
         // The write of earlier charges may take a deadline of its own. No caller waits for both.
         let env = self.bucket.env();
-        match env.within(election::deadline(env.now() + CHARGE_WITHIN) + GRACE, answer).await {
+        match env.within(failover::deadline(env.now() + CHARGE_WITHIN) + GRACE, answer).await {
             Ok(Ok(answer)) => answer,
             // The task ended without a reply: the process shuts down.
             Ok(Err(_)) => unknown(Cause::Disconnected),
@@ -145,7 +147,7 @@ impl<B: Bucket> Counter<B> {
     ///
     /// # Errors
     /// Unknown for all of them.
-    async fn write(&self, key: &Key, order: Order) -> Result<Vec<Charged>, Unknown> {
+    async fn write(&self, key: &Key, order: BudgetWrite) -> Result<Vec<ChargeResult>, Unknown> {
         if let Some((company, counted)) = &self.company
             && company == key
         {
@@ -154,19 +156,19 @@ impl<B: Bucket> Counter<B> {
         let remembered = self.seen.lock().get(key).cloned();
         // A refusal may write nothing. It then relies on the version, which must be current.
         let begin = match remembered {
-            Some(last) if !order.batch.items.iter().any(Item::is_refusal) => Begin::Found(last),
-            _ => Begin::Reading,
+            Some(last) if !order.batch.items.iter().any(PendingCharge::is_refusal) => FirstRequest::Found(last),
+            _ => FirstRequest::Reading,
         };
-        let until = election::deadline(self.bucket.env().now() + CHARGE_WITHIN);
+        let until = failover::deadline(self.bucket.env().now() + CHARGE_WITHIN);
         let counted = change(&self.bucket, key, begin, Some(until), |stands| {
             let record = record(stands.and_then(|version| version.value.as_ref()))?;
             // This order gets no name, and at the earliest time the record forgets none.
             let (written, replies) = reserve::count(record.as_ref(), 0, jiff::Timestamp::MIN, &[(&order, false)])?;
-            let Reply::Counted { before, .. } = replies[0].reply else { return Err(Cause::Refused) };
+            let BatchReply::Counted { before, .. } = replies[0].reply else { return Err(Cause::Refused) };
             let answers = order.judge(before, &replies[0]);
             Ok(match written {
-                Some(written) => Step::Put(Write::Value(written.encode()), answers),
-                None => Step::Keep(answers),
+                Some(written) => ModifyStep::Put(WriteContent::Value(written.encode()), answers),
+                None => ModifyStep::Keep(answers),
             })
         });
         let (answers, left) = counted.await.map_err(|error| unwritten(key, error))?;
@@ -177,11 +179,11 @@ impl<B: Bucket> Counter<B> {
     }
 
     /// A record as the leader has it. A probe confirms the remembered one.
-    pub(super) async fn current(&self, key: &Key) -> Result<Option<Version>, Unknown> {
+    pub(super) async fn current(&self, key: &Key) -> Result<Option<KeyVersion>, Unknown> {
         let remembered = self.seen.lock().get(key).cloned();
         let by = self.bucket.deadline();
         if let Some(version) =
-            remembered.filter(|_| !election::needs_quorum()).map(|last| last.map(|last| last.version))
+            remembered.filter(|_| !failover::needs_quorum()).map(|last| last.map(|last| last.version))
             && let revision = version.as_ref().map_or(0, |version| version.revision)
             && revision >= self.bucket.notes().revision(key)
             && self.bucket.revision(key, by).await? == revision
@@ -196,7 +198,7 @@ impl<B: Bucket> Counter<B> {
         Ok(found.map(|last| last.version))
     }
 
-    fn remember(&self, key: &Key, last: Option<Last>) {
+    fn remember(&self, key: &Key, last: Option<NewestVersion>) {
         let mut seen = self.seen.lock();
         if let Some(earlier) = seen.get_mut(key) {
             *earlier = last;
@@ -210,15 +212,15 @@ impl<B: Bucket> Counter<B> {
 }
 
 /// The task that writes one record while charges wait for it.
-struct Work<B: Bucket> {
-    counter: Arc<Counter<B>>,
+struct RecordWriter<B: Bucket> {
+    counter: Arc<ChargeQueue<B>>,
     key: Key,
     /// The longest wait of the charges in the current write.
     until: Option<Instant>,
     over: bool,
 }
 
-impl<B: Bucket> Work<B> {
+impl<B: Bucket> RecordWriter<B> {
     async fn run(mut self) {
         if self.counter.company.as_ref().is_some_and(|(company, _)| *company == self.key) {
             // The other charges of a burst are ready to run, and then share the first write.
@@ -226,7 +228,7 @@ impl<B: Bucket> Work<B> {
         }
         while let Some((order, callers)) = self.take() {
             // A caller may be gone.
-            match election::wait_until(self.until, self.counter.write(&self.key, order)).await {
+            match failover::wait_until(self.until, self.counter.write(&self.key, order)).await {
                 Ok(answers) => callers.into_iter().zip(answers).for_each(|(told, answer)| drop(told.send(Ok(answer)))),
                 Err(unknown) => callers.into_iter().for_each(|told| drop(told.send(Err(unknown.clone())))),
             }
@@ -235,21 +237,21 @@ impl<B: Bucket> Work<B> {
 
     /// Takes the charges for the next write, and drops those whose caller is gone. `None` if no charge waits: the entry is then
     /// removed, and the next charge starts a new task.
-    fn take(&mut self) -> Option<(Order, Vec<Told>)> {
+    fn take(&mut self) -> Option<(BudgetWrite, Vec<ResultSender>)> {
         let mut queues = self.counter.queues.lock();
-        let mut order = Order::new(Vec::new(), Vec::new());
+        let mut order = BudgetWrite::new(Vec::new(), Vec::new());
         let mut callers = Vec::new();
         if let Some(queue) = queues.get_mut(&self.key) {
-            queue.retain(Waiting::is_wanted);
+            queue.retain(QueuedChange::is_wanted);
             let most = queue.len().min(self.counter.most);
             self.until = queue.range(..most).filter_map(|waiting| waiting.until).max();
-            for Waiting { job, told, .. } in queue.drain(..most) {
+            for QueuedChange { job, told, .. } in queue.drain(..most) {
                 match job {
-                    Job::Charge(item) => {
+                    RecordChange::Charge(item) => {
                         callers.insert(order.batch.items.len(), told);
                         order.batch.items.push(item);
                     }
-                    Job::Reservation(step) => {
+                    RecordChange::Reservation(step) => {
                         callers.push(told);
                         order.steps.push(step);
                     }
@@ -265,7 +267,7 @@ impl<B: Bucket> Work<B> {
     }
 }
 
-impl<B: Bucket> Drop for Work<B> {
+impl<B: Bucket> Drop for RecordWriter<B> {
     fn drop(&mut self) {
         if !self.over {
             // The process shuts down. Dropping the queue reports unknown to every caller.

@@ -4,8 +4,8 @@
 
 use bytes::Bytes;
 use coordproto::answer::{Error, Unknown};
-use coordproto::key::Filter;
-use coordproto::record::budget::Scope;
+use coordproto::key::KeyFilter;
+use coordproto::record::budget::BudgetScope;
 use coordproto::reserve;
 use coordproto::tally::Usage;
 use coordproto::window::{Period, Windows};
@@ -13,7 +13,7 @@ use futures_util::future::try_join;
 use jiff::Timestamp;
 
 use super::counter::record;
-use super::{Budgets, Counters, Place};
+use super::{Budgets, ScopeKey, ScopeUsage};
 use crate::store::listing::{LIST_WITHIN, paced};
 use crate::store::{Bucket, Store, operation};
 
@@ -22,14 +22,14 @@ impl<S: Store> Budgets<S> {
     ///
     /// # Errors
     /// An invalid handle, before anything is sent; or unknown, also when a record cannot be read.
-    pub async fn used(&self, seat: &str, windows: &Windows) -> Result<Counters, Error> {
-        operation::read(&self.counter.bucket, async {
+    pub async fn used(&self, seat: &str, windows: &Windows) -> Result<ScopeUsage, Error> {
+        operation::read(&self.slot, async {
             let seat = self.seat(seat)?;
             let org = self.org();
             let now = self.time_in(windows);
             let read = |place| self.read("used", place, windows, now);
             let (org, seat) = try_join(read(&org), read(&seat)).await?;
-            Ok(Counters { org, seat })
+            Ok(ScopeUsage { org, seat })
         })
         .await
     }
@@ -39,7 +39,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// Unknown, also when the record cannot be read.
     pub async fn used_org(&self, windows: &Windows) -> Result<Usage, Unknown> {
-        operation::read(&self.counter.bucket, self.read("used", &self.org(), windows, self.time_in(windows))).await
+        operation::read(&self.slot, self.read("used", &self.org(), windows, self.time_in(windows))).await
     }
 
     /// The counters of every scope that has a record, by key.
@@ -47,7 +47,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// Unknown, also when one record cannot be read; the error names it.
     /// Only a cut-off leader gives a shorter list, for up to 20 s.
-    pub async fn usage(&self, windows: &Windows) -> Result<Vec<(Scope, Usage)>, Unknown> {
+    pub async fn usage(&self, windows: &Windows) -> Result<Vec<(BudgetScope, Usage)>, Unknown> {
         self.meters(windows, self.time_in(windows)).await
     }
 
@@ -56,7 +56,7 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// As [`Budgets::used`].
     pub async fn meter(&self, seat: Option<&str>, windows: &Windows, now: Timestamp) -> Result<Usage, Error> {
-        operation::read(&self.counter.bucket, async {
+        operation::read(&self.slot, async {
             let place = seat.map_or_else(|| Ok(self.org()), |seat| self.seat(seat))?;
             Ok(self.read("used", &place, windows, now).await?)
         })
@@ -67,40 +67,41 @@ impl<S: Store> Budgets<S> {
     ///
     /// # Errors
     /// As [`Budgets::usage`].
-    pub async fn meters(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(Scope, Usage)>, Unknown> {
-        operation::list(&self.counter.bucket, self.list(windows, now)).await
+    pub async fn meters(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(BudgetScope, Usage)>, Unknown> {
+        operation::list(&self.slot, self.list(windows, now)).await
     }
 
     /// The time by which reservations expire for a reader that names only its windows.
     pub(super) fn time_in(&self, windows: &Windows) -> Timestamp {
         let day = windows[Period::Day];
-        self.counter.bucket.env().wall().clamp(day.start, day.end)
+        self.slot.env().wall().clamp(day.start, day.end)
     }
 
     pub(super) async fn read(
         &self,
         op: &'static str,
-        place: &Place,
+        place: &ScopeKey,
         windows: &Windows,
         now: Timestamp,
     ) -> Result<Usage, Unknown> {
-        let version = self.counter.bucket.get(&place.key).await.map_err(|unknown| place.told(op, unknown))?;
+        let bucket = self.slot.bucket().await?;
+        let version = bucket.get(&place.key).await.map_err(|unknown| place.told(op, unknown))?;
         place.usage(op, version.and_then(|version| version.value).as_ref(), windows, now)
     }
 
-    async fn list(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(Scope, Usage)>, Unknown> {
+    async fn list(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(BudgetScope, Usage)>, Unknown> {
         const OP: &str = "usage";
-        let bucket = &self.counter.bucket;
+        let bucket = self.slot.bucket().await?;
         // The keys of programs' budgets have more segments.
-        let listing = paced::list(bucket, &Filter::one_segment(), bucket.env().now() + LIST_WITHIN).await;
+        let listing = paced::list(bucket, &KeyFilter::one_segment(), bucket.env().now() + LIST_WITHIN).await;
         let listing = listing.map_err(|unknown| unknown.during(OP, bucket.name()))?;
         let mut views = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
             // A fleet has tens of thousands of records. Renewals on this thread must not wait for all of them.
             tokio::task::coop::consume_budget().await;
             // Ignore keys that name no scope.
-            let (Some(scope), Some(value)) = (Scope::of(&key), version.value) else { continue };
-            let place = Place::of_company(scope, key);
+            let (Some(scope), Some(value)) = (BudgetScope::of(&key), version.value) else { continue };
+            let place = ScopeKey::of_company(scope, key);
             let usage = place.usage(OP, Some(&value), windows, now)?;
             views.push((place.scope, usage));
         }
@@ -108,7 +109,7 @@ impl<S: Store> Budgets<S> {
     }
 }
 
-impl Place {
+impl ScopeKey {
     /// The counters in the stored `value` of this place.
     pub(super) fn usage(
         &self,

@@ -9,10 +9,10 @@ use coordproto::answer::Cause;
 use tokio::sync::oneshot;
 
 use super::Budgets;
-use super::counter::{CHARGE_WITHIN, Caller};
-use crate::election;
+use super::counter::{CHARGE_WITHIN, CallerToken};
 use crate::env::Env;
-use crate::store::{Bucket, Store};
+use crate::failover;
+use crate::store::Store;
 
 /// How long a process goes on with a charge that has no result: as long as the ledger keeps its id by default.
 pub const SETTLE_WITHIN: Duration = coordproto::slot::days(7);
@@ -25,7 +25,7 @@ pub(crate) async fn outliving<T: Send + 'static>(
     env: &Env,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Cause> {
-    let work = election::wait_until(election::until(), work);
+    let work = failover::wait_until(failover::until(), work);
     let (reply, replied) = oneshot::channel();
     // The tokens are spent, so the writes must finish without the caller.
     env.detach(async move { drop(reply.send(work.await)) });
@@ -37,19 +37,19 @@ impl<S: Store> Budgets<S> {
     ///
     /// A program cannot complete a call that reached only one record. So the writes of its budget go on through an outage, and
     /// only the caller's wait ends.
-    pub(super) async fn for_caller<T, F>(&self, work: impl FnOnce(Caller) -> F) -> Result<T, Cause>
+    pub(super) async fn for_caller<T, F>(&self, work: impl FnOnce(CallerToken) -> F) -> Result<T, Cause>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
         let waits = Arc::new(());
         let work = work(Arc::downgrade(&waits));
-        let env = self.counter.bucket.env();
+        let env = self.slot.env();
         if self.program.is_none() {
             return outliving(env, work).await;
         }
-        let work = election::wait_until(Some(env.now() + SETTLE_WITHIN), work);
-        let waited = env.within(election::deadline(env.now() + CHARGE_WITHIN), outliving(env, work)).await;
+        let work = failover::wait_until(Some(env.now() + SETTLE_WITHIN), work);
+        let waited = env.within(failover::deadline(env.now() + CHARGE_WITHIN), outliving(env, work)).await;
         waited.unwrap_or(Err(Cause::Timeout))
     }
 }

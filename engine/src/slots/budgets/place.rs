@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use coordproto::answer::{BadArgument, Cause, Unknown};
 use coordproto::key::{Key, KeyPrefix};
-use coordproto::record::budget::Scope;
+use coordproto::record::budget::BudgetScope;
 
 /// A program's own budget. Its total has the scope of a company, and each account that of a seat.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,14 +18,14 @@ pub(crate) struct ProgramBudget {
 
 /// A scope and the key of its record.
 #[derive(Clone)]
-pub(super) struct Place {
-    pub(super) scope: Scope,
+pub(super) struct ScopeKey {
+    pub(super) scope: BudgetScope,
     pub(super) key: Key,
     program: Option<Arc<ProgramBudget>>,
 }
 
-impl Place {
-    pub(super) fn new(program: Option<&Arc<ProgramBudget>>, scope: Scope) -> Result<Place, BadArgument> {
+impl ScopeKey {
+    pub(super) fn new(program: Option<&Arc<ProgramBudget>>, scope: BudgetScope) -> Result<ScopeKey, BadArgument> {
         let key = match program {
             Some(program) => {
                 let key = scope.key().map_err(|error| BadArgument { what: "account", ..error })?;
@@ -33,16 +33,16 @@ impl Place {
             }
             None => scope.key()?,
         };
-        Ok(Place { scope, key, program: program.cloned() })
+        Ok(ScopeKey { scope, key, program: program.cloned() })
     }
 
-    pub(super) fn org(program: Option<&Arc<ProgramBudget>>) -> Place {
-        Place::new(program, Scope::Org).expect("it is made of literal bytes")
+    pub(super) fn org(program: Option<&Arc<ProgramBudget>>) -> ScopeKey {
+        ScopeKey::new(program, BudgetScope::Org).expect("it is made of literal bytes")
     }
 
     /// The place of a record that a listing of the company's has found.
-    pub(super) fn of_company(scope: Scope, key: Key) -> Place {
-        Place { scope, key, program: None }
+    pub(super) fn of_company(scope: BudgetScope, key: Key) -> ScopeKey {
+        ScopeKey { scope, key, program: None }
     }
 
     pub(super) fn told(&self, op: &'static str, unknown: Unknown) -> Unknown {
@@ -58,12 +58,14 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for ScopeKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.program, &self.scope) {
             (None, scope) => scope.fmt(f),
-            (Some(program), Scope::Org) => write!(f, "budget {:?}", program.name),
-            (Some(program), Scope::Seat(account)) => write!(f, "account {account:?} of budget {:?}", program.name),
+            (Some(program), BudgetScope::Org) => write!(f, "budget {:?}", program.name),
+            (Some(program), BudgetScope::Seat(account)) => {
+                write!(f, "account {account:?} of budget {:?}", program.name)
+            }
         }
     }
 }

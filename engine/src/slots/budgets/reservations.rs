@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Error, Landing, Unknown};
-use coordproto::record::budget::Scope;
-use coordproto::reserve::{self, Hold, Step};
-use coordproto::tally::{self, Ceilings, Verdict};
+use coordproto::record::budget::BudgetScope;
+use coordproto::reserve::{self, HoldChange, TokenHold};
+use coordproto::tally::{self, Ceilings, ChargeVerdict};
 use coordproto::window::Windows;
 use jiff::Timestamp;
 
-use super::counter::{Caller, Job};
-use super::{Budgets, Caps, Place, ProgramBudget, Refused};
-use crate::election;
+use super::counter::{CallerToken, RecordChange};
+use super::{Budgets, Caps, ProgramBudget, Refused, ScopeKey};
 use crate::env::Instant;
-use crate::store::{Bucket, Store, operation};
+use crate::failover;
+use crate::store::{Store, operation};
 
 /// What to reserve.
 #[derive(Clone, Debug)]
@@ -48,9 +48,9 @@ impl Terms {
         let unspent = tally::used(None, windows);
         let seat = self.seat.as_deref();
         let scopes = seat
-            .map(|seat| (Scope::Seat(seat.into()), self.caps.seat))
+            .map(|seat| (BudgetScope::Seat(seat.into()), self.caps.seat))
             .into_iter()
-            .chain([(Scope::Org, self.caps.org)]);
+            .chain([(BudgetScope::Org, self.caps.org)]);
         let refused =
             |(scope, ceilings)| Some(Refused { scope, refusal: reserve::tightest(&unspent, &ceilings, self.tokens)? });
         scopes
@@ -65,12 +65,12 @@ impl Terms {
 #[must_use = "without a settlement, all its tokens count as spent"]
 pub struct Reservation {
     pub(crate) seat: Option<String>,
-    pub(crate) hold: Hold,
+    pub(crate) hold: TokenHold,
 }
 
 impl Reservation {
     /// Its tokens and its deadline.
-    pub fn hold(&self) -> Hold {
+    pub fn hold(&self) -> TokenHold {
         self.hold
     }
 }
@@ -116,10 +116,10 @@ impl fmt::Display for NoRoom {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let NoRoom { shortage, refused: Refused { scope, refusal }, tokens, program } = self;
         let whose = match (program, scope) {
-            (None, Scope::Org) => "the company's budget".to_owned(),
-            (None, Scope::Seat(_)) => "the seat's budget".to_owned(),
-            (Some(program), Scope::Org) => format!("the budget {:?}", program.name),
-            (Some(_), Scope::Seat(account)) => format!("the account {account:?}"),
+            (None, BudgetScope::Org) => "the company's budget".to_owned(),
+            (None, BudgetScope::Seat(_)) => "the seat's budget".to_owned(),
+            (Some(program), BudgetScope::Org) => format!("the budget {:?}", program.name),
+            (Some(_), BudgetScope::Seat(account)) => format!("the account {account:?}"),
         };
         let period = refusal.window.label.period();
         let budget = format!("{whose} of {} tokens a {period}", refusal.limit);
@@ -146,8 +146,8 @@ impl<S: Store> Budgets<S> {
         windows: &Windows,
         now: Timestamp,
     ) -> Result<Result<Reservation, NoRoom>, Error> {
-        operation::write(&self.counter.bucket, async {
-            let hold = Hold::new(terms.tokens, terms.ttl, now)?;
+        operation::write(&self.slot, async {
+            let hold = TokenHold::new(terms.tokens, terms.ttl, now)?;
             let seat = terms.seat.as_deref().map(|seat| self.seat(seat)).transpose()?;
             if let Some(no_room) = terms.never_fits(windows) {
                 return Ok(Err(self.named(no_room)));
@@ -185,14 +185,14 @@ impl<S: Store> Budgets<S> {
         windows: &Windows,
         now: Timestamp,
     ) -> Result<(), Error> {
-        operation::write(&self.counter.bucket, async {
+        operation::write(&self.slot, async {
             let places = self.places(reservation.seat.as_deref())?;
             let reserved = reservation.hold.tokens;
             if let Some(payer) = places.last().filter(|_| tokens > reserved) {
                 tracing::warn!(scope = %payer, tokens, reserved, "reservation_exceeded");
             }
             let budgets = self.clone();
-            let step = Step::settle(reservation.hold, tokens, windows, now);
+            let step = HoldChange::settle(reservation.hold, tokens, windows, now);
             let settled = self.for_caller(|_| async move { budgets.end(places, step).await }).await;
             Ok(settled.unwrap_or_else(|cause| Err(self.org().in_doubt("settle", cause)))?)
         })
@@ -205,17 +205,17 @@ impl<S: Store> Budgets<S> {
     /// Unknown.
     pub(crate) async fn renew(
         &self,
-        (seat, hold): (Option<&str>, Hold),
+        (seat, hold): (Option<&str>, TokenHold),
         until: Timestamp,
         windows: &Windows,
         now: Timestamp,
     ) -> Result<(), Error> {
-        operation::write(&self.counter.bucket, async {
+        operation::write(&self.slot, async {
             // A renewal that still waits for its write when this call ends is dropped, so that none pile up in an outage.
             let waits = Arc::new(());
             for place in self.places(seat)? {
-                let job = Job::Reservation(Step::renew(hold, until, windows, now));
-                let renewed = self.counter.count(&place.key, job, Some(Arc::downgrade(&waits))).await;
+                let job = RecordChange::Reservation(HoldChange::renew(hold, until, windows, now));
+                let renewed = self.counter().await?.count(&place.key, job, Some(Arc::downgrade(&waits))).await;
                 renewed.map_err(|unknown| place.told("renew reservation", unknown))?;
             }
             Ok(())
@@ -231,19 +231,19 @@ impl<S: Store> Budgets<S> {
     /// Takes a hold on all places or on none. One in doubt stays: to free a missing hold would free another call's.
     async fn take(
         self,
-        places: Vec<(Place, Ceilings)>,
-        hold: Hold,
+        places: Vec<(ScopeKey, Ceilings)>,
+        hold: TokenHold,
         windows: Windows,
         now: Timestamp,
-        caller: Caller,
+        caller: CallerToken,
     ) -> Result<Result<TakenHold<S>, Refused>, Unknown> {
-        let release = Step::settle(hold, 0, &windows, now);
+        let release = HoldChange::settle(hold, 0, &windows, now);
         let mut held = Vec::new();
         for (place, ceilings) in places {
-            let job = Job::Reservation(Step::take(hold, &windows, ceilings, now));
-            let counted = self.counter.count(&place.key, job, Some(caller.clone())).await;
+            let job = RecordChange::Reservation(HoldChange::take(hold, &windows, ceilings, now));
+            let counted = self.counter().await?.count(&place.key, job, Some(caller.clone())).await;
             let failed = match counted.map(|charged| charged.verdict) {
-                Ok(Verdict::Refused(refusal)) => Ok(Err(Refused { scope: place.scope, refusal })),
+                Ok(ChargeVerdict::Refused(refusal)) => Ok(Err(Refused { scope: place.scope, refusal })),
                 Err(unknown) => Err(place.told("reserve", unknown)),
                 Ok(_) => {
                     held.push(place);
@@ -253,14 +253,16 @@ impl<S: Store> Budgets<S> {
             self.end(held, release).await?;
             return failed;
         }
-        Ok(Ok(TakenHold { budgets: self, places: held, release, until: election::until() }))
+        Ok(Ok(TakenHold { budgets: self, places: held, release, until: failover::until() }))
     }
 
     /// Settles on each place, also after a failure on another.
-    async fn end(&self, places: Vec<Place>, step: Step) -> Result<(), Unknown> {
+    async fn end(&self, places: Vec<ScopeKey>, step: HoldChange) -> Result<(), Unknown> {
         let mut result = Ok(());
         for place in places {
-            if let Err(unknown) = self.counter.count(&place.key, Job::Reservation(step.clone()), None).await {
+            if let Err(unknown) =
+                self.counter().await?.count(&place.key, RecordChange::Reservation(step.clone()), None).await
+            {
                 tracing::warn!(scope = %place, %unknown, "reservation_not_settled");
                 result = Err(place.told("settle", unknown).after(Landing::InFlight));
             }
@@ -273,8 +275,8 @@ impl<S: Store> Budgets<S> {
 /// its tokens when it is dropped.
 struct TakenHold<S: Store> {
     budgets: Budgets<S>,
-    places: Vec<Place>,
-    release: Step,
+    places: Vec<ScopeKey>,
+    release: HoldChange,
     /// Until when the release waits for a leader.
     until: Option<Instant>,
 }
@@ -295,7 +297,7 @@ impl<S: Store> Drop for TakenHold<S> {
         let places = std::mem::take(&mut self.places);
         let release = self.release.clone();
         // No caller is left that could settle the hold.
-        self.budgets.counter.bucket.env().detach(election::wait_until(self.until, async move {
+        self.budgets.slot.env().detach(failover::wait_until(self.until, async move {
             let _logged = budgets.end(places, release).await;
         }));
     }

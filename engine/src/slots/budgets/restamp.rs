@@ -3,16 +3,15 @@
 //! Tests: `engine/tests/engine/clocks.rs`.
 
 use coordproto::answer::Error;
-use coordproto::backup::Cursor;
 use coordproto::clock::FAR;
-use coordproto::key::Filter;
-use coordproto::listing::Version;
+use coordproto::key::KeyFilter;
+use coordproto::listing::{KeyVersion, PageCursor};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
 use super::Budgets;
 use crate::store::listing::{LIST_WITHIN, paced};
-use crate::store::{Bucket, Expect, Store, Write, bulk, operation};
+use crate::store::{Bucket, ExpectedRevision, Store, WriteContent, bulk, operation};
 
 const WRITES_AT_ONCE: usize = 64;
 
@@ -24,19 +23,21 @@ impl<S: Store> Budgets<S> {
     ///
     /// # Errors
     /// Unknown: call it again.
-    pub async fn restamp(&self, wrong_time: Timestamp, cursor: &mut Cursor) -> Result<bool, Error> {
-        let bucket = &self.counter.bucket;
-        operation::list(bucket, async {
+    #[doc(hidden)]
+    pub async fn restamp(&self, wrong_time: Timestamp, cursor: &mut PageCursor) -> Result<bool, Error> {
+        operation::list(&self.slot, async {
+            let bucket = self.slot.bucket().await?;
             let is_wrong = |time: Timestamp| time.duration_since(wrong_time).unsigned_abs() < FAR;
             // This listing only tells the leader's time.
-            let listing = paced::list(bucket, &Filter::only(&self.org().key), bucket.env().now() + LIST_WITHIN).await?;
+            let listing =
+                paced::list(bucket, &KeyFilter::only(&self.org().key), bucket.env().now() + LIST_WITHIN).await?;
             if is_wrong(listing.clock) {
                 return Ok(false);
             }
-            let write = |(key, version): (_, Version)| async move {
+            let write = |(key, version): (_, KeyVersion)| async move {
                 let Some(value) = version.value.filter(|_| is_wrong(version.written)) else { return Ok(()) };
                 // After a conflict, a newer charge has the right time.
-                bucket.put(&key, Write::Value(value), Expect::At(version.revision)).await.map(drop)
+                bucket.put(&key, WriteContent::Value(value), ExpectedRevision::At(version.revision)).await.map(drop)
             };
             loop {
                 let (entries, next) = bulk::page(bucket, cursor.clone()).await?;

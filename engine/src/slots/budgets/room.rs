@@ -3,13 +3,13 @@
 //! Uses `counter`. Tests: `tests/src/cases/budgets.rs`.
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use coordproto::tally::Ceilings;
 use coordproto::window::Windows;
 use futures_util::future::try_join;
 use jiff::Timestamp;
 
-use super::{Budgets, Caps, Place};
+use super::{Budgets, Caps, ScopeKey};
 use crate::store::{Bucket, Store, operation};
 
 const OP: &str = "has room";
@@ -21,10 +21,10 @@ impl<S: Store> Budgets<S> {
     /// # Errors
     /// An invalid handle, before anything is sent; or unknown. Do not make the call after an unknown.
     pub async fn has_room(&self, seat: &str, windows: &Windows, caps: &Caps) -> Result<bool, Error> {
-        operation::read(&self.counter.bucket, async {
-            let counter = &self.counter;
+        operation::read(&self.slot, async {
             let org = self.org();
             let seat = self.seat(seat)?;
+            let counter = self.counter().await?;
             let now = self.time_in(windows);
             let company = counter.company_read.run(|_| false, || counter.bucket.get(&org.key));
             let own = seat.has_room(counter.current(&seat.key), windows, caps.seat, now);
@@ -36,11 +36,11 @@ impl<S: Store> Budgets<S> {
     }
 }
 
-impl Place {
+impl ScopeKey {
     /// A scope without a ceiling needs no `read`.
     async fn has_room(
         &self,
-        read: impl Future<Output = Result<Option<Version>, Unknown>>,
+        read: impl Future<Output = Result<Option<KeyVersion>, Unknown>>,
         windows: &Windows,
         ceilings: Ceilings,
         now: Timestamp,

@@ -5,30 +5,30 @@ use std::time::Duration;
 
 use coordproto::answer::Landing;
 use coordproto::batch::NAMED_S;
-use coordproto::record::budget::Batches;
-use coordproto::slot::Retention;
+use coordproto::record::budget::CountedBatches;
+use coordproto::slot::RetentionSettings;
 use coordproto::window::Zone;
 use futures_util::future::{join, join_all};
 
 use super::counter::{CHARGE_WITHIN, record};
 use super::*;
 use crate::env::Env;
-use crate::logged::Log;
+use crate::logged::CapturedLog;
 use crate::store::Bucket;
-use crate::store::faulty::{Fault, FaultRates, Faulty, Verb};
-use crate::store::memory::Memory;
+use crate::store::faulty::{BucketVerb, Fault, FaultRates, FaultyStore};
+use crate::store::memory::MemoryStore;
 
 const NOON: &str = "2026-09-23T12:00:00Z";
 
-fn settings() -> Settings {
-    Settings { prefix: "b".to_owned(), replicas: 1, retention: Retention::default() }
+fn settings() -> BucketSettings {
+    BucketSettings { prefix: "b".to_owned(), replicas: 1, retention: RetentionSettings::default() }
 }
 
 fn windows() -> Windows {
     Windows::at(NOON.parse().unwrap(), &Zone::parse("timezone", "UTC").unwrap()).unwrap()
 }
 
-async fn charge<S: Store>(budgets: &Budgets<S>, seat: &str, tokens: u64) -> Result<Charge, ChargeError> {
+async fn charge<S: Store>(budgets: &Budgets<S>, seat: &str, tokens: u64) -> Result<ChargeOutcome, ChargeError> {
     budgets.charge(seat, tokens, &windows(), &Caps::default(), NOON.parse().unwrap()).await
 }
 
@@ -36,7 +36,7 @@ async fn charge<S: Store>(budgets: &Budgets<S>, seat: &str, tokens: u64) -> Resu
 /// shows how often each was counted. Some callers drop their future. The first `combined` nodes count for each other.
 async fn history(seed: u64, combined: usize) {
     let env = Env::seeded(seed);
-    let memory = Memory::new(env.clone());
+    let memory = MemoryStore::new(env.clone());
     let level = |most| env.below(most);
     let odds = FaultRates {
         drop_request: level(250),
@@ -46,7 +46,7 @@ async fn history(seed: u64, combined: usize) {
         stale: level(100),
         wait: Duration::from_millis(1 + level(60)),
     };
-    let store = Faulty::seeded(memory.clone(), env.clone(), odds);
+    let store = FaultyStore::seeded(memory.clone(), env.clone(), odds);
     let mut nodes = Vec::new();
     for i in 0..3 {
         let node = if i < combined {
@@ -99,8 +99,8 @@ async fn no_history_counts_a_charge_twice_or_loses_one() {
 #[tokio::test(start_paused = true)]
 async fn caller_that_leaves_is_charged_on_both_scopes_or_on_neither() {
     let env = Env::seeded(1);
-    let memory = Memory::new(env.clone());
-    let slow = Faulty::new(memory.clone(), env.clone(), |_| Fault::Delay(Duration::from_millis(10)));
+    let memory = MemoryStore::new(env.clone());
+    let slow = FaultyStore::new(memory.clone(), env.clone(), |_| Fault::Delay(Duration::from_millis(10)));
     let budgets = Budgets::open(&slow, &settings()).await.unwrap();
     // Each request takes 10 ms. Another charge may hold the company's record.
     for (gone_after, waits, counted) in [(5, true, 0), (5, false, 1), (15, false, 1), (25, false, 1)] {
@@ -118,17 +118,17 @@ async fn caller_that_leaves_is_charged_on_both_scopes_or_on_neither() {
         let used = budgets.used(&seat, &windows()).await.unwrap();
         assert_eq!((used.org.day.spent - before, used.seat.day.spent), (counted, counted), "after {gone_after} ms");
     }
-    assert!(budgets.counter.is_idle(), "nothing is kept of a record that nobody charges");
+    assert!(budgets.counter().await.unwrap().is_idle(), "nothing is kept of a record that nobody charges");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_share_is_logged_also_where_nobody_waits_for_it() {
-    let (log, _logged) = Log::begin();
+    let (log, _logged) = CapturedLog::begin();
     let env = Env::seeded(1);
-    let memory = Memory::new(env.clone());
+    let memory = MemoryStore::new(env.clone());
     let seat_of = |about: &str| about.starts_with("seat");
-    let store = Faulty::new(memory, env.clone(), move |call| match call.verb {
-        Verb::Put if seat_of(call.about) => Fault::DropRequest,
+    let store = FaultyStore::new(memory, env.clone(), move |call| match call.verb {
+        BucketVerb::Put if seat_of(call.about) => Fault::DropRequest,
         _ => Fault::Delay(Duration::from_millis(10)),
     });
     let budgets = Budgets::open(&store, &settings()).await.unwrap();
@@ -145,8 +145,8 @@ async fn a_missing_share_is_logged_also_where_nobody_waits_for_it() {
 }
 
 /// The nodes that the company's record names.
-async fn names<S: Store>(budgets: &Budgets<S>) -> Batches {
-    let found = budgets.counter.bucket.get(&Scope::Org.key().unwrap()).await.unwrap().unwrap();
+async fn names<S: Store>(budgets: &Budgets<S>) -> CountedBatches {
+    let found = budgets.slot.opened().unwrap().get(&BudgetScope::Org.key().unwrap()).await.unwrap().unwrap();
     record(found.value.as_ref()).unwrap().unwrap().batches
 }
 
@@ -159,12 +159,12 @@ async fn pass(env: &Env, time: Duration) {
 #[tokio::test(start_paused = true)]
 async fn charge_after_the_record_forgot_other_nodes_is_answered() {
     let env = Env::seeded(1);
-    let slow = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
+    let slow = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
     let open = async || Budgets::open(&slow, &settings()).await.unwrap();
     let mut nodes = join_all((0..4).map(|_| open())).await;
     for _ in 0..20 {
         for charged in join_all(nodes.iter().map(|node| charge(node, "a", 1))).await {
-            assert_eq!(charged.unwrap().gate, Gate::Admitted);
+            assert_eq!(charged.unwrap().gate, ChargeDecision::Admitted);
         }
     }
     assert!(!names(&nodes[0]).await.last.is_empty(), "one node counts for the others");
@@ -172,7 +172,7 @@ async fn charge_after_the_record_forgot_other_nodes_is_answered() {
     nodes.push(open().await);
     for _ in 0..10 {
         for node in &nodes {
-            assert_eq!(charge(node, "a", 1).await.unwrap().gate, Gate::Admitted);
+            assert_eq!(charge(node, "a", 1).await.unwrap().gate, ChargeDecision::Admitted);
         }
         pass(&env, Duration::from_secs(20)).await;
     }
@@ -182,7 +182,7 @@ async fn charge_after_the_record_forgot_other_nodes_is_answered() {
 #[tokio::test(start_paused = true)]
 async fn node_whose_clock_jumps_ahead_forgets_no_batch() {
     let env = Env::seeded(1);
-    let slow = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
+    let slow = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
     let nodes = join_all((0..4).map(async |_| Budgets::open(&slow, &settings()).await.unwrap())).await;
     for _ in 0..20 {
         join_all(nodes.iter().map(|node| charge(node, "a", 1))).await;
@@ -191,7 +191,7 @@ async fn node_whose_clock_jumps_ahead_forgets_no_batch() {
     env.set_forward(Duration::from_secs(365 * 86_400));
     let counter = nodes.iter().find(|node| node.counts_for_others()).unwrap();
     for _ in 0..3 {
-        assert_eq!(charge(counter, "a", 1).await.unwrap().gate, Gate::Admitted);
+        assert_eq!(charge(counter, "a", 1).await.unwrap().gate, ChargeDecision::Admitted);
     }
     assert_eq!(names(counter).await.forgotten, 0);
 }
@@ -199,9 +199,9 @@ async fn node_whose_clock_jumps_ahead_forgets_no_batch() {
 #[tokio::test(start_paused = true)]
 async fn charge_whose_reply_is_lost_over_midnight_counts_on_its_seat_too() {
     let env = Env::seeded(1);
-    let memory = Memory::new(env.clone());
+    let memory = MemoryStore::new(env.clone());
     let open = async || {
-        let store = Faulty::new(memory.clone(), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
+        let store = FaultyStore::new(memory.clone(), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
         (Budgets::open(&store, &settings()).await.unwrap(), store)
     };
     let nodes = join_all((0..4).map(|_| open())).await;
@@ -210,12 +210,15 @@ async fn charge_whose_reply_is_lost_over_midnight_counts_on_its_seat_too() {
     }
     let (counter, _) = nodes.iter().find(|(node, _)| node.counts_for_others()).unwrap();
     let (sender, link) = nodes.iter().find(|(node, _)| !node.counts_for_others()).unwrap();
-    link.choose(|call| if call.verb == Verb::Ask { Fault::DropReply } else { Fault::None });
+    link.choose(|call| if call.verb == BucketVerb::Ask { Fault::DropReply } else { Fault::None });
     let next_day = async {
         env.sleep(Duration::from_millis(60)).await;
         let now = "2026-09-24T00:00:01Z".parse().unwrap();
         let windows = Windows::at(now, &Zone::parse("timezone", "UTC").unwrap()).unwrap();
-        assert_eq!(counter.charge("a", 1, &windows, &Caps::default(), now).await.unwrap().gate, Gate::Admitted);
+        assert_eq!(
+            counter.charge("a", 1, &windows, &Caps::default(), now).await.unwrap().gate,
+            ChargeDecision::Admitted
+        );
     };
     let (charged, ()) = join(charge(sender, "b", 7), next_day).await;
     assert!(matches!(charged, Err(ChargeError::Unknown(_))), "{charged:?}");
@@ -227,9 +230,9 @@ async fn charge_whose_reply_is_lost_over_midnight_counts_on_its_seat_too() {
 #[tokio::test(start_paused = true)]
 async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {
     let env = Env::seeded(3);
-    let memory = Memory::new(env.clone());
+    let memory = MemoryStore::new(env.clone());
     let open = async || {
-        let store = Faulty::new(memory.clone(), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
+        let store = FaultyStore::new(memory.clone(), env.clone(), |_| Fault::Delay(Duration::from_millis(3)));
         (Budgets::open(&store, &settings()).await.unwrap(), store)
     };
     let nodes = join_all((0..4).map(|_| open())).await;
@@ -242,7 +245,7 @@ async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {
     nodes[frozen].1.choose(|_| Fault::Delay(Duration::from_secs(60)));
     let old_build = async {
         for _ in 0..100 {
-            assert_eq!(charge(&busy, "old", 1).await.unwrap().gate, Gate::Admitted);
+            assert_eq!(charge(&busy, "old", 1).await.unwrap().gate, ChargeDecision::Admitted);
             env.sleep(Duration::from_millis(50)).await;
         }
     };
@@ -252,7 +255,7 @@ async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {
         while env.now() < until {
             let rest = nodes.iter().enumerate().filter(|(at, _)| *at != frozen);
             for charged in join_all(rest.map(|(_, (node, _))| charge(node, "a", 1))).await {
-                assert_eq!(charged.unwrap().gate, Gate::Admitted);
+                assert_eq!(charged.unwrap().gate, ChargeDecision::Admitted);
             }
             replaced |= ![0, first].contains(&names(&busy).await.counter);
         }
@@ -265,7 +268,7 @@ async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {
 #[tokio::test(start_paused = true)]
 async fn charge_without_a_store_is_unknown_after_one_deadline() {
     let env = Env::seeded(1);
-    let silent = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+    let silent = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
     let budgets = Budgets::open(&silent, &settings()).await.unwrap();
     silent.choose(|_| Fault::DropRequest);
     let began = env.now();
@@ -286,9 +289,9 @@ async fn company_record_collects_the_charges_of_many_nodes_for_15_ms() {
     let env = Env::seeded(1);
     let writes = Arc::new(AtomicU32::new(0));
     let counted = writes.clone();
-    let company = Scope::Org.key().unwrap();
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call| {
-        if call.verb == Verb::Put && call.about == company.as_str() {
+    let company = BudgetScope::Org.key().unwrap();
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call| {
+        if call.verb == BucketVerb::Put && call.about == company.as_str() {
             counted.fetch_add(1, Relaxed);
         }
         Fault::Delay(Duration::from_millis(1))
@@ -298,7 +301,7 @@ async fn company_record_collects_the_charges_of_many_nodes_for_15_ms() {
         let until = env.now() + time;
         let node = async |(index, node): (usize, &Budgets<_>)| {
             while env.now() < until {
-                assert_eq!(charge(node, &format!("s{index}"), 1).await.unwrap().gate, Gate::Admitted);
+                assert_eq!(charge(node, &format!("s{index}"), 1).await.unwrap().gate, ChargeDecision::Admitted);
             }
         };
         join_all(nodes.iter().enumerate().map(node)).await;
@@ -312,8 +315,8 @@ async fn company_record_collects_the_charges_of_many_nodes_for_15_ms() {
 
 #[tokio::test(start_paused = true)]
 async fn settlement_above_its_reservation_counts_in_full_and_warns() {
-    let (now, (log, _logged)) = (NOON.parse().unwrap(), Log::begin());
-    let budgets = Budgets::open(&Memory::new(Env::seeded(1)), &settings()).await.unwrap();
+    let (now, (log, _logged)) = (NOON.parse().unwrap(), CapturedLog::begin());
+    let budgets = Budgets::open(&MemoryStore::new(Env::seeded(1)), &settings()).await.unwrap();
     let terms = Terms::new(Some("ada"), 100, Caps::default());
     for tokens in [100, 101] {
         let held = budgets.reserve(&terms, &windows(), now).await.unwrap().unwrap();

@@ -4,16 +4,16 @@
 
 use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::key::{Key, KeyPrefix};
-use coordproto::record::charge::{ChargeRecord, Stage, key_of};
+use coordproto::record::charge::{ChargeRecord, ReservationStage, key_of};
 
 use super::Ledger;
-use crate::store::modify::{Begin, Step, change};
-use crate::store::{Bucket, Last, Store, Write, operation};
+use crate::store::modify::{FirstRequest, ModifyStep, change};
+use crate::store::{Bucket, NewestVersion, SlotBucket, Store, WriteContent, operation};
 
 impl<S: Store> Ledger<S> {
     /// The ids of the company's charges.
     pub(crate) fn charge_ids(&self) -> ChargeIds<S::Bucket> {
-        ChargeIds { bucket: self.bucket.clone(), prefix: None }
+        ChargeIds { slot: self.slot.clone(), prefix: None }
     }
 
     /// Writes an attempt's record under a charge's id. Returns `None` if it is stored, or else the record that stays.
@@ -30,25 +30,26 @@ impl<S: Store> Ledger<S> {
 /// Where the ids of one budget lie: the company's in the ledger, and a program's below its prefix, beside its counters.
 #[derive(Clone)]
 pub(crate) struct ChargeIds<B> {
-    bucket: B,
+    slot: SlotBucket<B>,
     prefix: Option<KeyPrefix>,
 }
 
 impl<B: Bucket> ChargeIds<B> {
-    pub(crate) fn below(bucket: B, prefix: KeyPrefix) -> ChargeIds<B> {
-        ChargeIds { bucket, prefix: Some(prefix) }
+    pub(crate) fn below(slot: SlotBucket<B>, prefix: KeyPrefix) -> ChargeIds<B> {
+        ChargeIds { slot, prefix: Some(prefix) }
     }
 
-    fn key(&self, id: &str, stage: Option<Stage>) -> Result<Key, BadArgument> {
+    fn key(&self, id: &str, stage: Option<ReservationStage>) -> Result<Key, BadArgument> {
         let key = key_of(id, stage)?;
         Ok(self.prefix.as_ref().map(|prefix| prefix.key(&key)).unwrap_or(key))
     }
 
     /// The record that a reservation with this id has left.
     pub(crate) async fn reservation(&self, id: &str) -> Result<Option<ChargeRecord>, Error> {
-        operation::read(&self.bucket, async {
-            let key = self.key(id, Some(Stage::Reserve))?;
-            let found = self.bucket.get(&key).await.map_err(|unknown| unknown.during("read reservation", id))?;
+        operation::read(&self.slot, async {
+            let key = self.key(id, Some(ReservationStage::Reserve))?;
+            let bucket = self.slot.bucket().await?;
+            let found = bucket.get(&key).await.map_err(|unknown| unknown.during("read reservation", id))?;
             let value = found.and_then(|version| version.value);
             let record = value.map(|value| ChargeRecord::decode(&value)).transpose();
             Ok(record.map_err(|cause| Unknown::settled("read reservation", id, cause))?)
@@ -62,21 +63,22 @@ impl<B: Bucket> ChargeIds<B> {
         &self,
         id: &str,
         record: &ChargeRecord,
-        own: &mut Option<Last>,
+        own: &mut Option<NewestVersion>,
     ) -> Result<Option<ChargeRecord>, Error> {
-        operation::write(&self.bucket, async {
+        operation::write(&self.slot, async {
             let key = self.key(id, record.stage)?;
             let value = record.encode();
-            let noted = change(&self.bucket, &key, Begin::Found(own.take()), None, |found| {
+            let bucket = self.slot.bucket().await?;
+            let noted = change(bucket, &key, FirstRequest::Found(own.take()), None, |found| {
                 let found = found.and_then(|version| version.value.as_deref());
                 Ok(match found.map(ChargeRecord::decode).transpose()? {
-                    Some(found) if found == *record => Step::Keep(None),
-                    Some(found) if !record.replaces(&found) => Step::Keep(Some(found)),
-                    _ => Step::Put(Write::Value(value.clone()), None),
+                    Some(found) if found == *record => ModifyStep::Keep(None),
+                    Some(found) if !record.replaces(&found) => ModifyStep::Keep(Some(found)),
+                    _ => ModifyStep::Put(WriteContent::Value(value.clone()), None),
                 })
             });
             let (other, left) = noted.await.map_err(|error| error.during("note charge", id))?;
-            *own = left.last(&self.bucket).filter(|_| other.is_none());
+            *own = left.last(bucket).filter(|_| other.is_none());
             Ok(other)
         })
         .no_if(Option::is_some)

@@ -6,28 +6,28 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::attempt::Trail;
+use coordproto::attempt::AttemptTrail;
 
-use super::{Fault, Script};
+use super::{Fault, FaultScript};
 use crate::env::Instant;
-use crate::store::{Delivery, KeyScan, Last};
+use crate::store::{KeyScan, NewestVersion, ScannedRecord};
 
 /// A scan with a fault.
 pub struct FaultyPass<P> {
     below: P,
     bucket: String,
-    script: Arc<Script>,
+    script: Arc<FaultScript>,
     fault: Fault,
     delivered: usize,
     /// Deliveries to repeat once all have arrived.
-    again: VecDeque<Delivery>,
+    again: VecDeque<ScannedRecord>,
     replaying: bool,
     /// Whether it has reported that none are pending. Later deliveries are changes.
     followed: bool,
 }
 
 impl<P> FaultyPass<P> {
-    pub(super) fn new(below: P, bucket: String, script: Arc<Script>, fault: Fault) -> FaultyPass<P> {
+    pub(super) fn new(below: P, bucket: String, script: Arc<FaultScript>, fault: Fault) -> FaultyPass<P> {
         let again = VecDeque::new();
         FaultyPass { below, bucket, script, fault, delivered: 0, again, replaying: false, followed: false }
     }
@@ -38,7 +38,7 @@ impl<P: KeyScan> KeyScan for FaultyPass<P> {
         if self.fault == Fault::Split(0) { 0 } else { self.below.to_deliver() }
     }
 
-    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
+    async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
         let lost = |cause| Unknown::settled("pass", self.bucket.as_str(), cause);
         match self.fault {
             Fault::Silent(most) if self.delivered >= most => {
@@ -54,7 +54,7 @@ impl<P: KeyScan> KeyScan for FaultyPass<P> {
         if self.replaying
             && let Some(again) = self.again.pop_front()
         {
-            return Ok(Delivery { pending: self.again.len() as u64, ..again });
+            return Ok(ScannedRecord { pending: self.again.len() as u64, ..again });
         }
         let mut delivery = self.below.next(by).await?;
         self.delivered += 1;
@@ -77,7 +77,7 @@ impl<P: KeyScan> KeyScan for FaultyPass<P> {
                 self.again.push_back(delivery.clone());
                 delivery.version = old;
             } else {
-                let last = Last { version: delivery.version.clone(), trail: Trail::default() };
+                let last = NewestVersion { version: delivery.version.clone(), trail: AttemptTrail::default() };
                 self.script.remember(&self.bucket, key, Some(&last));
             }
             self.replaying |= self.fault == Fault::Stale && self.followed;

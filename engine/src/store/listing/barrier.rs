@@ -14,7 +14,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt};
 
 use crate::backoff::Backoff;
 use crate::env::Instant;
-use crate::store::{Barrier, Bucket, Expect, Put, Write};
+use crate::store::{Barrier, Bucket, ExpectedRevision, PutAnswer, WriteContent};
 
 /// How long a barrier waits for its acknowledgement before it is sent again.
 const BARRIER_RESEND_AFTER: Duration = Duration::from_millis(500);
@@ -28,7 +28,7 @@ pub(in crate::store) async fn write<B: Bucket>(bucket: &B, by: Instant) -> Resul
     let unknown = |cause| Unknown::settled("barrier", bucket.name(), cause);
     let send = || async {
         let sent = env.now();
-        (sent, bucket.put(&Key::barrier(), Write::Value(Bytes::new()), Expect::Any).await)
+        (sent, bucket.put(&Key::barrier(), WriteContent::Value(Bytes::new()), ExpectedRevision::Any).await)
     };
     // A repeated or late barrier is harmless, so it is sent again like a read. Earlier writes stay pending, because on a slow
     // store the first one is still the first to be acknowledged.
@@ -42,10 +42,10 @@ pub(in crate::store) async fn write<B: Bucket>(bucket: &B, by: Instant) -> Resul
             resend_at = env.now() + bucket.notes().distance.allow(BARRIER_RESEND_AFTER, 2);
         }
         match env.within(resend_at.min(by), pending.next()).await {
-            Ok(Some((sent, Ok(Put::Stored(revision))))) => {
+            Ok(Some((sent, Ok(PutAnswer::Stored(revision))))) => {
                 return Ok(Barrier { bucket: bucket.name().into(), key: Key::barrier(), revision, sent });
             }
-            Ok(Some((_, Ok(Put::Conflict(_))))) => unreachable!("it has no condition"),
+            Ok(Some((_, Ok(PutAnswer::Conflict(_))))) => unreachable!("it has no condition"),
             Ok(Some((_, Err(Error::Unknown(failure))))) if failure.cause.is_final() => {
                 return Err(unknown(failure.cause));
             }
@@ -70,13 +70,13 @@ pub(in crate::store) async fn write<B: Bucket>(bucket: &B, by: Instant) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::faulty::{Fault, Verb};
-    use crate::store::scripted::Scripted;
+    use crate::store::faulty::{BucketVerb, Fault};
+    use crate::store::scripted::ScriptedBucket;
 
     #[tokio::test(start_paused = true)]
     async fn barrier_on_a_slow_store_counts_its_first_write() {
-        let b = Scripted::new().await;
-        b.befalls(Verb::Put, [Fault::Delay(BARRIER_RESEND_AFTER * 3); 12]);
+        let b = ScriptedBucket::new().await;
+        b.befalls(BucketVerb::Put, [Fault::Delay(BARRIER_RESEND_AFTER * 3); 12]);
         let began = b.faulty.env().now();
         assert_eq!(write(&b.faulty, b.faulty.deadline()).await.unwrap().sent, began);
     }

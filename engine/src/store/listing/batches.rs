@@ -1,22 +1,22 @@
 //! Reads the values of known keys in batches. A batch is one batched direct get, which any replica may answer.
 //!
-//! That replica may be stale, so each reply must show its [`Freshness`]. Even a fresh reply does not prove that a missing key
+//! That replica may be stale, so each reply must show its [`RequiredFreshness`]. Even a fresh reply does not prove that a missing key
 //! is deleted: a replica that catches up from a snapshot drops old values before it gets the new ones. [`resolve_missing`]
 //! therefore asks again, until a replica has the key or a later index lacks it.
 //!
-//! Uses [`Bucket::copy`] and [`Bucket::paged_index`]. Tests: in this file, and those of [`super`].
+//! Uses [`Bucket::read_batch`] and [`Bucket::paged_index`]. Tests: in this file, and those of [`super`].
 
 use std::collections::HashSet;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{Collected, Index, Version, prove};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{CollectedRecords, KeyIndex, KeyVersion, prove};
 use futures_util::stream::{FuturesUnordered, TryStreamExt};
 
 use super::{STALE_TRIES_MAX, unknown, wait_for_catch_up, within_deadline};
 use crate::env::Instant;
-use crate::store::{Barrier, Bucket, Copy, ReplicaSnapshot};
+use crate::store::{Barrier, BatchRead, Bucket, ReplicaSnapshot};
 
 /// Keys in one batch. The broker accepts 1,024, the barrier included.
 pub(super) const BATCH_KEYS: usize = 1000;
@@ -29,28 +29,30 @@ pub(super) const SLOW_BATCH_TIME: Duration = Duration::from_millis(50);
 
 /// What a replica's reply must show to count as fresh.
 #[derive(Clone, Copy)]
-pub(super) enum Freshness<'a> {
+pub(super) enum RequiredFreshness<'a> {
     /// The reply contains this barrier's key, at its revision or later.
     Barrier(&'a Barrier),
     /// The replica has applied this sequence.
     Sequence(u64),
 }
 
-impl Freshness<'_> {
+impl RequiredFreshness<'_> {
     /// A fresh reply reflects all writes up to this sequence.
     fn sequence(self) -> u64 {
         match self {
-            Freshness::Barrier(barrier) => barrier.revision,
-            Freshness::Sequence(sequence) => sequence,
+            RequiredFreshness::Barrier(barrier) => barrier.revision,
+            RequiredFreshness::Sequence(sequence) => sequence,
         }
     }
 
     fn check(self, reply: &ReplicaSnapshot) -> Result<(), Cause> {
         match (self, reply.last_seq) {
-            (Freshness::Barrier(barrier), _) => prove(&reply.entries, &barrier.key, barrier.revision),
-            (Freshness::Sequence(known), Some(answered)) if answered < known => Err(Cause::Stale { answered, known }),
+            (RequiredFreshness::Barrier(barrier), _) => prove(&reply.entries, &barrier.key, barrier.revision),
+            (RequiredFreshness::Sequence(known), Some(answered)) if answered < known => {
+                Err(Cause::Stale { answered, known })
+            }
             // An empty reply has no sequence, but contains nothing stale either.
-            (Freshness::Sequence(_), _) => Ok(()),
+            (RequiredFreshness::Sequence(_), _) => Ok(()),
         }
     }
 }
@@ -58,7 +60,7 @@ impl Freshness<'_> {
 /// The result of [`resolve_missing`].
 pub(super) struct ResolvedKeys {
     /// The keys that a fresh replica has.
-    pub(super) found: Vec<(Key, Version)>,
+    pub(super) found: Vec<(Key, KeyVersion)>,
     /// All other keys are proved absent up to this sequence: that of the earliest index that lacked one.
     pub(super) absent_through: u64,
 }
@@ -66,20 +68,20 @@ pub(super) struct ResolvedKeys {
 /// Implements [`Bucket::since`].
 pub(in crate::store) async fn read_since<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     keys: &[Key],
     seq: u64,
     by: Instant,
-) -> Result<Vec<(Key, Version)>, Unknown> {
-    let resolved = Box::pin(resolve_missing(bucket, filter, keys.to_vec(), Freshness::Sequence(seq), by));
+) -> Result<Vec<(Key, KeyVersion)>, Unknown> {
+    let resolved = Box::pin(resolve_missing(bucket, filter, keys.to_vec(), RequiredFreshness::Sequence(seq), by));
     Ok(within_deadline(bucket, filter, by, resolved).await?.found)
 }
 
 /// The versions under `keys` after a new barrier, in two requests. Only for records that are never overwritten: a replica that
 /// has the barrier can lack the others.
-pub(crate) async fn written_once<B: Bucket>(bucket: &B, keys: &[&str]) -> Result<Vec<(Key, Version)>, Unknown> {
+pub(crate) async fn written_once<B: Bucket>(bucket: &B, keys: &[&str]) -> Result<Vec<(Key, KeyVersion)>, Unknown> {
     let barrier = bucket.barrier(bucket.deadline()).await?;
-    let found = read_batches(bucket, keys, Freshness::Barrier(&barrier), bucket.deadline()).await?;
+    let found = read_batches(bucket, keys, RequiredFreshness::Barrier(&barrier), bucket.deadline()).await?;
     for (key, version) in &found {
         bucket.notes().saw(key, version.revision, bucket.env().now());
     }
@@ -89,9 +91,9 @@ pub(crate) async fn written_once<B: Bucket>(bucket: &B, keys: &[&str]) -> Result
 /// For each of the `missing` keys, finds a fresh version or proves that there is none.
 pub(super) async fn resolve_missing<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     mut missing: Vec<Key>,
-    freshness: Freshness<'_>,
+    freshness: RequiredFreshness<'_>,
     by: Instant,
 ) -> Result<ResolvedKeys, Unknown> {
     let mut found = Vec::with_capacity(missing.len());
@@ -121,10 +123,10 @@ pub(super) async fn resolve_missing<B: Bucket>(
 /// Reads the leader's index at `revision` or later. Retries while the reply is stale.
 pub(in crate::store) async fn index_since<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     revision: u64,
     by: Instant,
-) -> Result<Index, Unknown> {
+) -> Result<KeyIndex, Unknown> {
     let mut last_cause = Cause::Timeout;
     for tries in 0..STALE_TRIES_MAX {
         wait_for_catch_up(bucket, tries).await;
@@ -140,17 +142,17 @@ pub(in crate::store) async fn index_since<B: Bucket>(
 /// The values of an index's keys, from replicas that have reached the index.
 pub(super) async fn read_values<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
-    index: &Index,
+    filter: &KeyFilter,
+    index: &KeyIndex,
     by: Instant,
-) -> Result<Collected, Unknown> {
-    let freshness = Freshness::Sequence(index.last_seq);
+) -> Result<CollectedRecords, Unknown> {
+    let freshness = RequiredFreshness::Sequence(index.last_seq);
     // If the class fits one batch, the request names the filter instead of each key.
     let single_batch = match index.len() {
         0 => Some(Vec::new()),
         1..=BATCH_KEYS => match request_fresh(bucket, &[filter.as_str()], freshness, by).await? {
-            Copy::Whole(reply) => Some(reply.entries),
-            Copy::TooMuch => None,
+            BatchRead::Whole(reply) => Some(reply.entries),
+            BatchRead::TooMuch => None,
         },
         _ => None,
     };
@@ -162,19 +164,19 @@ pub(super) async fn read_values<B: Bucket>(
 }
 
 /// Collects the versions from fresh replicas, except the barrier's record.
-pub(super) fn collect_fresh(mut entries: Vec<(Key, Version)>) -> Collected {
+pub(super) fn collect_fresh(mut entries: Vec<(Key, KeyVersion)>) -> CollectedRecords {
     let barrier = Key::barrier();
     entries.retain(|(key, _)| *key != barrier);
-    Collected::current(entries)
+    CollectedRecords::current(entries)
 }
 
 /// Reads any number of keys in concurrent batches. Slow replies lower the concurrency, as far as the deadline allows.
 pub(super) async fn read_batches<B: Bucket>(
     bucket: &B,
     names: &[&str],
-    freshness: Freshness<'_>,
+    freshness: RequiredFreshness<'_>,
     by: Instant,
-) -> Result<Vec<(Key, Version)>, Unknown> {
+) -> Result<Vec<(Key, KeyVersion)>, Unknown> {
     let read_timed = |batch| async move {
         let sent = bucket.env().now();
         let entries = read_batch(bucket, batch, freshness, by).await?;
@@ -201,23 +203,23 @@ pub(super) async fn read_batches<B: Bucket>(
 pub(super) async fn read_batch<B: Bucket>(
     bucket: &B,
     batch: &[&str],
-    freshness: Freshness<'_>,
+    freshness: RequiredFreshness<'_>,
     by: Instant,
-) -> Result<Vec<(Key, Version)>, Unknown> {
+) -> Result<Vec<(Key, KeyVersion)>, Unknown> {
     let mut parts = vec![batch];
     let mut all = Vec::new();
     while let Some(part) = parts.pop() {
         let mut names = part.to_vec();
-        if let Freshness::Barrier(barrier) = freshness {
+        if let RequiredFreshness::Barrier(barrier) = freshness {
             names.push(barrier.key.as_str());
         }
         match request_fresh(bucket, &names, freshness, by).await? {
-            Copy::Whole(reply) => all.extend(reply.entries),
-            Copy::TooMuch if part.len() > 1 => {
+            BatchRead::Whole(reply) => all.extend(reply.entries),
+            BatchRead::TooMuch if part.len() > 1 => {
                 let (front, back) = part.split_at(part.len() / 2);
                 parts.extend([front, back]);
             }
-            Copy::TooMuch => return Err(unknown(Cause::Garbage("a record larger than an answer".into()))),
+            BatchRead::TooMuch => return Err(unknown(Cause::Garbage("a record larger than an answer".into()))),
         }
     }
     Ok(all)
@@ -227,14 +229,14 @@ pub(super) async fn read_batch<B: Bucket>(
 pub(super) async fn request_fresh<B: Bucket>(
     bucket: &B,
     names: &[&str],
-    freshness: Freshness<'_>,
+    freshness: RequiredFreshness<'_>,
     by: Instant,
-) -> Result<Copy, Unknown> {
+) -> Result<BatchRead, Unknown> {
     let mut last_cause = Cause::Timeout;
     for tries in 0..STALE_TRIES_MAX {
         wait_for_catch_up(bucket, tries).await;
-        let reply = bucket.copy(names, by).await?;
-        let Copy::Whole(snapshot) = &reply else { return Ok(reply) };
+        let reply = bucket.read_batch(names, by).await?;
+        let BatchRead::Whole(snapshot) = &reply else { return Ok(reply) };
         match freshness.check(snapshot) {
             Ok(()) => return Ok(reply),
             Err(stale) => last_cause = stale,
@@ -246,19 +248,19 @@ pub(super) async fn request_fresh<B: Bucket>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::faulty::{Fault, Verb};
+    use crate::store::faulty::{BucketVerb, Fault};
     use crate::store::listing::LIST_WITHIN;
-    use crate::store::scripted::Scripted;
+    use crate::store::scripted::ScriptedBucket;
 
     #[tokio::test(start_paused = true)]
     async fn batches_on_slow_brokers_go_one_at_a_time_while_the_deadline_allows() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         let names = vec!["k"; BATCH_KEYS * 12];
         let env = b.faulty.env();
         for (delay, round_trips) in [(SLOW_BATCH_TIME / 2, 3), (SLOW_BATCH_TIME * 2, 9), (LIST_WITHIN * 3 / 10, 3)] {
-            b.befalls(Verb::Copy, [Fault::Delay(delay); 12]);
+            b.befalls(BucketVerb::Copy, [Fault::Delay(delay); 12]);
             let began = env.now();
-            read_batches(&b.faulty, &names, Freshness::Sequence(0), began + LIST_WITHIN).await.unwrap();
+            read_batches(&b.faulty, &names, RequiredFreshness::Sequence(0), began + LIST_WITHIN).await.unwrap();
             assert_eq!(env.now().since(began), delay * round_trips);
         }
     }

@@ -12,16 +12,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{Collected, Finished, Index, Version, live};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{CertifiedListing, CollectedRecords, KeyIndex, KeyVersion, live};
 use futures_util::future::{join, try_join};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use tokio::sync::watch;
 
-use super::batches::{self, Freshness};
+use super::batches::{self, RequiredFreshness};
 use super::{ListRequest, full_scan, key_scan, unknown};
 use crate::env::Instant;
-use crate::store::{Barrier, Bucket, Copy, Listing};
+use crate::store::{Barrier, BatchRead, Bucket, Listing};
 
 /// How long a listing waits for its consumer after the index has arrived. Then it uses batches.
 const CONSUMER_CREATE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -65,7 +65,7 @@ pub(super) async fn list_by_quorum<B: Bucket>(
     barrier: &Barrier,
 ) -> Result<Listing, Unknown> {
     let ListRequest { bucket, filter, by, .. } = *request;
-    let freshness = Freshness::Barrier(barrier);
+    let freshness = RequiredFreshness::Barrier(barrier);
     let mut names = vec![filter.as_str()];
     if !filter.selects(barrier.key.as_str()) {
         names.push(barrier.key.as_str());
@@ -75,8 +75,8 @@ pub(super) async fn list_by_quorum<B: Bucket>(
     let read_class = batches::request_fresh(bucket, &names, freshness, by);
     let (index, reply) = try_join(read_index, read_class).await?;
     let mut entries = match reply {
-        Copy::Whole(snapshot) => snapshot.entries,
-        Copy::TooMuch => {
+        BatchRead::Whole(snapshot) => snapshot.entries,
+        BatchRead::TooMuch => {
             if let Some(listing) = full_scan::list_if_class_has_grown(request, &index).await {
                 return Ok(listing);
             }
@@ -94,8 +94,8 @@ pub(super) async fn list_by_quorum<B: Bucket>(
 /// Reads the values from a scan. If the scan's consumer is late or lost, it reads batches, which need no consumer.
 async fn scan_values<B: Bucket>(
     request: &ListRequest<'_, B>,
-    shared_index: &watch::Sender<Option<Arc<Index>>>,
-) -> Result<Collected, Unknown> {
+    shared_index: &watch::Sender<Option<Arc<KeyIndex>>>,
+) -> Result<CollectedRecords, Unknown> {
     let ListRequest { bucket, filter, by, .. } = *request;
     let has_consumer = watch::Sender::new(false);
     let mut from_scan = pin!(async {
@@ -135,7 +135,7 @@ async fn scan_values<B: Bucket>(
 }
 
 /// Waits for the index. If the index fails, the listing ends and cancels this wait.
-async fn wait_for_index(shared_index: &watch::Sender<Option<Arc<Index>>>) -> Arc<Index> {
+async fn wait_for_index(shared_index: &watch::Sender<Option<Arc<KeyIndex>>>) -> Arc<KeyIndex> {
     loop {
         let mut receiver = shared_index.subscribe();
         if let Ok(index) = receiver.wait_for(Option::is_some).await
@@ -152,12 +152,12 @@ async fn wait_for_index(shared_index: &watch::Sender<Option<Arc<Index>>>) -> Arc
 /// state. So a replica that has reached the index must confirm each removal.
 pub(in crate::store) async fn certify<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
-    index: &Index,
-    mut collected: Collected,
+    filter: &KeyFilter,
+    index: &KeyIndex,
+    mut collected: CollectedRecords,
     by: Instant,
-) -> Result<Finished, Unknown> {
-    let leader_replies: Vec<(Key, Option<Version>)> = stream::iter(collected.to_read(index))
+) -> Result<CertifiedListing, Unknown> {
+    let leader_replies: Vec<(Key, Option<KeyVersion>)> = stream::iter(collected.to_read(index))
         .map(async |key| {
             let version = bucket.read(&key, by).await?;
             Ok::<_, Unknown>((key, version))
@@ -173,9 +173,9 @@ pub(in crate::store) async fn certify<B: Bucket>(
         }
     }
     if !unconfirmed.is_empty() {
-        let freshness = Freshness::Sequence(index.last_seq);
+        let freshness = RequiredFreshness::Sequence(index.last_seq);
         let resolved = batches::resolve_missing(bucket, filter, unconfirmed.clone(), freshness, by).await?;
-        let mut found: HashMap<Key, Version> = resolved.found.into_iter().collect();
+        let mut found: HashMap<Key, KeyVersion> = resolved.found.into_iter().collect();
         for key in unconfirmed {
             let version = found.remove(&key);
             collected.prove(key, version, resolved.absent_through);
@@ -185,12 +185,12 @@ pub(in crate::store) async fn certify<B: Bucket>(
 }
 
 /// The listing of the live entries that [`certify`] found for this index.
-pub(in crate::store) fn listing_at(index: &Index, entries: Vec<(Key, Version)>) -> Listing {
+pub(in crate::store) fn listing_at(index: &KeyIndex, entries: Vec<(Key, KeyVersion)>) -> Listing {
     Listing { entries, clock: index.clock, last_seq: index.last_seq }
 }
 
 /// Records the class's size and the listing's time, from which later listings choose their strategy.
-fn remember_listing<B: Bucket>(request: &ListRequest<'_, B>, index: &Index, began: Instant) {
+fn remember_listing<B: Bucket>(request: &ListRequest<'_, B>, index: &KeyIndex, began: Instant) {
     let ListRequest { bucket, filter, .. } = *request;
     let notes = bucket.notes();
     let keys = index.len() as u64;
@@ -201,20 +201,20 @@ fn remember_listing<B: Bucket>(request: &ListRequest<'_, B>, index: &Index, bega
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::faulty::{Fault, Verb};
+    use crate::store::faulty::{BucketVerb, Fault};
     use crate::store::listing::list;
-    use crate::store::scripted::Scripted;
-    use crate::store::{ReadConsistency, Write};
+    use crate::store::scripted::ScriptedBucket;
+    use crate::store::{ReadConsistency, WriteContent};
 
     #[tokio::test(start_paused = true)]
     async fn listing_rereads_a_marker_from_a_scan_and_from_a_batched_direct_get() {
-        let b = Scripted::new().await;
-        b.put(Write::Removal).await;
+        let b = ScriptedBucket::new().await;
+        b.put(WriteContent::Removal).await;
         for scan in [Fault::None, Fault::DropRequest] {
-            b.befalls(Verb::KeyScan, [scan]);
-            let listing = list(&b.faulty, &Filter::every(), &ReadConsistency::Leader, b.faulty.deadline()).await;
+            b.befalls(BucketVerb::KeyScan, [scan]);
+            let listing = list(&b.faulty, &KeyFilter::every(), &ReadConsistency::Leader, b.faulty.deadline()).await;
             assert_eq!(listing.unwrap().entries, []);
-            assert_eq!(b.calls.lock().drain(..).filter(|verb| *verb == Verb::Read).count(), 1, "{scan:?}");
+            assert_eq!(b.calls.lock().drain(..).filter(|verb| *verb == BucketVerb::Read).count(), 1, "{scan:?}");
         }
     }
 }

@@ -8,9 +8,8 @@
 //! [`bulk`](crate::store::bulk) and [`unfinished`](super::unfinished).
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::backup::Cursor;
 use coordproto::key::Key;
-use coordproto::listing::{Head, Origin, Tail, Version};
+use coordproto::listing::{KeyVersion, PageCursor, StreamHead, StreamOrigin, StreamTail};
 
 use super::LIST_WITHIN;
 use crate::env::Instant;
@@ -38,7 +37,7 @@ impl<'a, B: Bucket> PageRequests<'a, B> {
         PageRequests { bucket, op, catch_up_by: None, backoff_step: first_backoff_step }
     }
 
-    pub(super) fn page_after(&self, after: u64) -> impl Future<Output = Result<Tail, Unknown>> + Send {
+    pub(super) fn page_after(&self, after: u64) -> impl Future<Output = Result<StreamTail, Unknown>> + Send {
         self.bucket.page_after(after, PAGE_RECORDS, self.bucket.deadline())
     }
 
@@ -72,16 +71,16 @@ impl<'a, B: Bucket> PageRequests<'a, B> {
 /// The result of [`next_page`].
 pub(in crate::store) struct RecordPage {
     /// In the order of revisions, removal markers included.
-    pub(in crate::store) entries: Vec<(Key, Version)>,
+    pub(in crate::store) entries: Vec<(Key, KeyVersion)>,
     /// Whether this page completes the reading. A further page then has what has changed since.
     pub(in crate::store) is_last: bool,
 }
 
 /// Reads the page at `cursor`, and moves the cursor behind it. After an error, the cursor must not be used again.
-pub(in crate::store) async fn next_page<B: Bucket>(bucket: &B, cursor: &mut Cursor) -> Result<RecordPage, Unknown> {
+pub(in crate::store) async fn next_page<B: Bucket>(bucket: &B, cursor: &mut PageCursor) -> Result<RecordPage, Unknown> {
     let mut requests = PageRequests::new(bucket, "copy", 0);
     if cursor.after == 0 {
-        cursor.counted = bucket.standing(bucket.deadline()).await?.records;
+        cursor.counted = bucket.stream_state(bucket.deadline()).await?.records;
     }
     if cursor.read > cursor.counted.saturating_mul(4).saturating_add(OVERRUN_RECORDS_MAX) {
         return Err(requests.unknown(Cause::Garbage("records that change faster than they are copied".into())));
@@ -115,7 +114,7 @@ pub(in crate::store) async fn next_page<B: Bucket>(bucket: &B, cursor: &mut Curs
         Box::pin(follow_to_barrier(bucket, cursor, &mut entries)).await?;
     }
     // Each of the leader's records was read, or was written since, or is the barrier. If it has more, a replica lacked some.
-    let leader = bucket.standing(bucket.deadline()).await?;
+    let leader = bucket.stream_state(bucket.deadline()).await?;
     let written_since = leader.last_seq.saturating_sub(cursor.after);
     if cursor.read.saturating_add(written_since + 1) < leader.records {
         let why = format!("a replica with {} records, while the leader has {}", cursor.read + 1, leader.records);
@@ -130,8 +129,8 @@ pub(in crate::store) async fn next_page<B: Bucket>(bucket: &B, cursor: &mut Curs
 /// version when it is stored.
 async fn follow_to_barrier<B: Bucket>(
     bucket: &B,
-    cursor: &mut Cursor,
-    entries: &mut Vec<(Key, Version)>,
+    cursor: &mut PageCursor,
+    entries: &mut Vec<(Key, KeyVersion)>,
 ) -> Result<(), Unknown> {
     let mut scan = bucket.scan_after(cursor.after, bucket.env().now() + LIST_WITHIN).await?;
     let by = bucket.deadline();
@@ -150,7 +149,7 @@ async fn follow_to_barrier<B: Bucket>(
 }
 
 /// Adds a replica's records to `entries`, and moves the cursor behind them. Returns whether a sequence was missing.
-fn take_records(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version)>) -> bool {
+fn take_records(cursor: &mut PageCursor, tail: StreamTail, entries: &mut Vec<(Key, KeyVersion)>) -> bool {
     let mut has_hole = false;
     cursor.read = cursor.read.saturating_add(tail.others);
     for (key, version) in tail.entries {
@@ -160,7 +159,12 @@ fn take_records(cursor: &mut Cursor, tail: Tail, entries: &mut Vec<(Key, Version
 }
 
 /// As [`take_records`], for one record. One without a key is only counted.
-fn take_record(cursor: &mut Cursor, key: Option<Key>, version: Version, entries: &mut Vec<(Key, Version)>) -> bool {
+fn take_record(
+    cursor: &mut PageCursor,
+    key: Option<Key>,
+    version: KeyVersion,
+    entries: &mut Vec<(Key, KeyVersion)>,
+) -> bool {
     let follows_hole = version.revision > cursor.after.saturating_add(1);
     cursor.after = cursor.after.max(version.revision);
     if key != Some(Key::barrier()) {
@@ -170,19 +174,19 @@ fn take_record(cursor: &mut Cursor, key: Option<Key>, version: Version, entries:
     follows_hole
 }
 
-/// A [`Cursor`] that a process keeps between readings, so that each one has only the changes since the last.
+/// A [`PageCursor`] that a process keeps between readings, so that each one has only the changes since the last.
 #[derive(Debug, Default)]
 pub(super) struct KeptCursor {
     /// The stream to which the cursor's sequence belongs.
-    pub(super) origin: Origin,
-    pub(super) cursor: Cursor,
+    pub(super) origin: StreamOrigin,
+    pub(super) cursor: PageCursor,
     /// Whether the last reading reached its end.
     pub(super) is_complete: bool,
 }
 
 impl KeptCursor {
     /// Whether there is nothing to read up to the leader's `head`.
-    pub(super) fn has_reached(&self, head: &Head) -> bool {
+    pub(super) fn has_reached(&self, head: &StreamHead) -> bool {
         self.is_complete && self.cursor.after >= head.stream.last_seq
     }
 
@@ -190,8 +194,8 @@ impl KeptCursor {
     pub(super) async fn read_first_pages(
         &mut self,
         bucket: &impl Bucket,
-        head: &Head,
-        mut take: impl FnMut(Key, Version) + Send,
+        head: &StreamHead,
+        mut take: impl FnMut(Key, KeyVersion) + Send,
     ) {
         self.cursor.counted = head.stream.records;
         let mut take_page = |page| {
@@ -208,8 +212,8 @@ impl KeptCursor {
     pub(super) async fn read_to_end(
         &mut self,
         bucket: &impl Bucket,
-        head: &Head,
-        mut take: impl FnMut(Key, Version),
+        head: &StreamHead,
+        mut take: impl FnMut(Key, KeyVersion),
     ) -> Result<(), Unknown> {
         // A complete reading has seen all records, so the count starts from the leader's. An incomplete one keeps its own
         // count. Otherwise a replica that lacked records would pass the final check.

@@ -4,15 +4,15 @@
 //! may be stale. So the scan counts only if its last sequence and its number of records match the leader's. Records that are
 //! written during the scan are read as a [mirror](super::mirror) reads them. By a quorum, the mirror's proof always follows.
 //!
-//! Uses [`Bucket::drain`]. Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: in this file,
+//! Uses [`Bucket::scan_all`]. Proof: "Full scans of large classes" in `docs/internals/listings.md`. Tests: in this file,
 //! `tests/src/cases/drains.rs` and `engine/tests/engine/replicas.rs`.
 
 use std::collections::HashMap;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::Filter;
-use coordproto::listing::{Index, KEYS_MAX, Mirror, StreamState, is_drained, live, prove};
+use coordproto::key::KeyFilter;
+use coordproto::listing::{BucketMirror, KEYS_MAX, KeyIndex, StreamState, is_drained, live, prove};
 use futures_util::future::try_join;
 use parking_lot::Mutex;
 
@@ -40,7 +40,7 @@ const ESTIMATED_TIME_PER_KEY: Duration = Duration::from_micros(10);
 
 /// The filters for which full scans pay, and their results.
 //
-// The mirror pauses after a failure too, see `coordproto::listing::Habit`, but by other rules. Its pause starts at one listing
+// The mirror pauses after a failure too, see `coordproto::listing::ListingHistory`, but by other rules. Its pause starts at one listing
 // and has no time limit. This one starts longer, because each failure can cost the transfer of a whole bucket.
 #[derive(Debug, Default)]
 pub struct FullScanPolicy(Mutex<HashMap<Box<str>, ScanHistory>>);
@@ -60,7 +60,7 @@ struct ScanHistory {
 
 impl FullScanPolicy {
     /// Whether a listing of `filter` should try a full scan. During a pause, this counts one skipped listing.
-    pub(super) fn is_due(&self, filter: &Filter, now: Instant, time_left: Duration) -> bool {
+    pub(super) fn is_due(&self, filter: &KeyFilter, now: Instant, time_left: Duration) -> bool {
         let mut filters = self.0.lock();
         let Some(history) = filters.get_mut(filter.as_str()) else { return false };
         if history.skips_left > 0 && history.paused_until.is_some_and(|until| now < until) {
@@ -73,7 +73,7 @@ impl FullScanPolicy {
     }
 
     /// Records a listing: `filter` selected `keys` keys in a bucket of `records` records, in the time `took`.
-    pub(super) fn record_listing(&self, filter: &Filter, keys: u64, records: u64, took: Duration) {
+    pub(super) fn record_listing(&self, filter: &KeyFilter, keys: u64, records: u64, took: Duration) {
         let mut filters = self.0.lock();
         if !is_drained(keys, records) {
             filters.remove(filter.as_str());
@@ -91,12 +91,12 @@ impl FullScanPolicy {
     }
 
     /// Records the size of a class that was not listed yet.
-    fn record_size(&self, filter: &Filter, keys: u64, records: u64) {
+    fn record_size(&self, filter: &KeyFilter, keys: u64, records: u64) {
         self.record_listing(filter, keys, records, ESTIMATED_TIME_PER_KEY * keys.min(KEYS_MAX) as u32);
     }
 
     /// Begins a pause. Of several concurrent failures, only the first counts.
-    pub(super) fn record_failure(&self, filter: &Filter, now: Instant) {
+    pub(super) fn record_failure(&self, filter: &KeyFilter, now: Instant) {
         if let Some(history) = self.0.lock().get_mut(filter.as_str())
             && history.skips_left == 0
         {
@@ -107,7 +107,7 @@ impl FullScanPolicy {
     }
 
     /// As [`FullScanPolicy::record_listing`], for a full scan. The next pause is a short one again.
-    fn record_success(&self, filter: &Filter, keys: u64, records: u64, took: Duration) {
+    fn record_success(&self, filter: &KeyFilter, keys: u64, records: u64, took: Duration) {
         if let Some(history) = self.0.lock().get_mut(filter.as_str()) {
             history.skips_after_failure = SKIPPED_LISTINGS_MIN;
         }
@@ -130,7 +130,7 @@ pub(super) async fn estimate_class_size<B: Bucket>(request: &ListRequest<'_, B>)
     if !is_large_enough {
         return;
     }
-    let keys = if filter.as_str() == Filter::every().as_str() {
+    let keys = if filter.as_str() == KeyFilter::every().as_str() {
         records
     } else {
         let by = env.now() + bucket.notes().distance.allow(CLASS_SIZE_TIMEOUT, 1).min(by.since(env.now()) / 8);
@@ -142,7 +142,10 @@ pub(super) async fn estimate_class_size<B: Bucket>(request: &ListRequest<'_, B>)
 }
 
 /// Changes to a full scan if the index of a first listing shows a larger class than [`estimate_class_size`] knew of.
-pub(super) async fn list_if_class_has_grown<B: Bucket>(request: &ListRequest<'_, B>, index: &Index) -> Option<Listing> {
+pub(super) async fn list_if_class_has_grown<B: Bucket>(
+    request: &ListRequest<'_, B>,
+    index: &KeyIndex,
+) -> Option<Listing> {
     let notes = request.bucket.notes();
     if !notes.mirrors.is_first_listing(request.filter) {
         return None;
@@ -173,10 +176,10 @@ async fn scan_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listi
     let ListRequest { bucket, filter, barrier, by, .. } = *request;
     let began = bucket.env().now();
     let (required_seq, scan) = match barrier {
-        Some(barrier) => (barrier.revision, bucket.drain(by).await?),
+        Some(barrier) => (barrier.revision, bucket.scan_all(by).await?),
         None => {
             // Every key that is live throughout the listing is in the leader's state at its start.
-            let (at_start, scan) = try_join(bucket.standing(by), bucket.drain(by)).await?;
+            let (at_start, scan) = try_join(bucket.stream_state(by), bucket.scan_all(by)).await?;
             (at_start.last_seq, scan)
         }
     };
@@ -194,7 +197,7 @@ async fn scan_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listi
     }
     if (lacks_later_writes || needs_later_barrier) && scan.others == 0 {
         // A temporary mirror reads the later writes, and proves the result.
-        let mut mirror = Mirror::default();
+        let mut mirror = BucketMirror::default();
         mirror.require(required_seq);
         mirror.take(&scan.entries);
         drop(scan);
@@ -216,7 +219,7 @@ async fn scan_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listi
 
 #[cfg(test)]
 mod tests {
-    use coordproto::key::Class;
+    use coordproto::key::KeyClass;
 
     use super::*;
     use crate::env::Env;
@@ -224,7 +227,7 @@ mod tests {
     #[tokio::test]
     async fn full_scan_of_a_large_class_is_due_except_after_a_failure() {
         let policy = FullScanPolicy::default();
-        let filter = Class::seat().filter();
+        let filter = KeyClass::seat().filter();
         let now = Env::seeded(1).now();
         let learn = |records| policy.record_listing(&filter, 5_000, records, Duration::from_secs(1));
         let is_due = || policy.is_due(&filter, now, Duration::from_secs(4));
@@ -255,8 +258,9 @@ mod tests {
     async fn policy_remembers_a_bounded_number_of_filters() {
         let policy = FullScanPolicy::default();
         let now = Env::seeded(1).now();
-        let filters: Vec<Filter> =
-            (0..=REMEMBERED_FILTERS_MAX).map(|i| Class::parse(&format!("c{i}")).expect("a class").filter()).collect();
+        let filters: Vec<KeyFilter> = (0..=REMEMBERED_FILTERS_MAX)
+            .map(|i| KeyClass::parse(&format!("c{i}")).expect("a class").filter())
+            .collect();
         filters.iter().for_each(|filter| policy.record_listing(filter, 5_000, 5_000, Duration::ZERO));
         assert_eq!(
             filters.iter().filter(|filter| policy.is_due(filter, now, Duration::ZERO)).count(),

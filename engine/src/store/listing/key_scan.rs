@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::Filter;
-use coordproto::listing::Collected;
+use coordproto::key::KeyFilter;
+use coordproto::listing::CollectedRecords;
 use tokio::sync::watch;
 
 use crate::env::Instant;
-use crate::store::{Bucket, KeyScan, Values};
+use crate::store::{Bucket, KeyScan, ScanValues};
 
 /// A scan without a delivery for this long is over. This is the broker's own idle interval.
 pub(in crate::store) const SCAN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,15 +26,15 @@ pub(in crate::store) const CONSUMER_DELETE_TIMEOUT: Duration = Duration::from_se
 /// The idle time counts only once `index` has a value. `has_consumer` becomes true when the broker has created the consumer.
 pub(in crate::store) async fn collect<B: Bucket, I>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     mut index: watch::Receiver<Option<I>>,
     has_consumer: &watch::Sender<bool>,
     by: Instant,
-) -> Result<(Collected, B::KeyScan), Unknown> {
+) -> Result<(CollectedRecords, B::KeyScan), Unknown> {
     let env = bucket.env();
-    let mut scan = bucket.pass(filter, Values::With, by).await?;
+    let mut scan = bucket.scan_keys(filter, ScanValues::With, by).await?;
     has_consumer.send_replace(true);
-    let mut collected = Collected::default();
+    let mut collected = CollectedRecords::default();
     let mut pending = scan.to_deliver();
     let mut has_index = index.borrow().is_some();
     let mut idle_since = env.now();

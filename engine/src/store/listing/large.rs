@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coordproto::answer::Unknown;
 use coordproto::key::Key;
-use coordproto::listing::{Head, StreamState, Version};
+use coordproto::listing::{KeyVersion, StreamHead, StreamState};
 use jiff::Timestamp;
 
 use super::cursor::{PAGE_RECORDS, PageRequests};
@@ -30,7 +30,7 @@ pub(crate) fn is_large(bucket: &impl Bucket) -> bool {
 }
 
 /// The leader's head, if the bucket `has_size` and can be read by sequence. Any other bucket costs no request.
-pub(crate) async fn head_if<B: Bucket>(bucket: &B, has_size: fn(&B) -> bool) -> Result<Option<Head>, Unknown> {
+pub(crate) async fn head_if<B: Bucket>(bucket: &B, has_size: fn(&B) -> bool) -> Result<Option<StreamHead>, Unknown> {
     if has_size(bucket) { Box::pin(bucket.head(bucket.deadline())).await } else { Ok(None) }
 }
 
@@ -47,8 +47,8 @@ pub(crate) async fn scan_old(
     bucket: &impl Bucket,
     mut after: u64,
     age: Duration,
-    head: &Head,
-    mut take: impl FnMut(Key, Version),
+    head: &StreamHead,
+    mut take: impl FnMut(Key, KeyVersion),
 ) -> Result<(), Unknown> {
     let StreamState { clock, last_seq, .. } = head.stream;
     // The barrier's round trip takes the place of the first wait.

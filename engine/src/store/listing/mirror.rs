@@ -4,7 +4,7 @@
 //! runs between two listings, and each listing proves the copy again. This file decides when a mirror is kept, and [`rounds`]
 //! proves it.
 //!
-//! Uses [`Habit`]. Proof: "Listings from a mirror" in `docs/internals/listings.md`. Tests: in this file,
+//! Uses [`ListingHistory`]. Proof: "Listings from a mirror" in `docs/internals/listings.md`. Tests: in this file,
 //! `tests/src/cases/mirrors.rs` and `tests/tests/cluster/mirrors.rs`.
 
 pub(super) mod rounds;
@@ -14,8 +14,8 @@ use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::key::Filter;
-use coordproto::listing::{Habit, Mirror, Origin, StreamState};
+use coordproto::key::KeyFilter;
+use coordproto::listing::{BucketMirror, ListingHistory, StreamOrigin, StreamState};
 use parking_lot::Mutex;
 
 use self::rounds::{MirrorFailure, MirrorListing};
@@ -30,48 +30,48 @@ const MIRROR_AGE_MAX: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(in crate::store) struct Mirrors {
     /// What the listings of each filter have shown.
-    habits: Mutex<HashMap<Box<str>, Habit>>,
+    habits: Mutex<HashMap<Box<str>, ListingHistory>>,
     /// Locked for a whole listing, because the proof must request the leader's head after the mirror's last records arrived.
     kept: AssertUnwindSafe<tokio::sync::Mutex<Option<KeptMirror>>>,
 }
 
 #[derive(Debug)]
 struct KeptMirror {
-    mirror: Mirror,
+    mirror: BucketMirror,
     /// The stream, the leader and the connection for which it is valid.
-    origin: Origin,
+    origin: StreamOrigin,
     loaded: Instant,
 }
 
 impl Mirrors {
     /// Whether no listing of `filter` is recorded, and there is room to record one.
-    pub(super) fn is_first_listing(&self, filter: &Filter) -> bool {
+    pub(super) fn is_first_listing(&self, filter: &KeyFilter) -> bool {
         let habits = self.habits.lock();
         habits.len() < REMEMBERED_FILTERS_MAX && !habits.contains_key(filter.as_str())
     }
 
     /// Records a listing: `filter` selected `keys` keys, removal markers included.
-    pub(super) fn record_listing(&self, filter: &Filter, keys: u64, stream: StreamState) {
+    pub(super) fn record_listing(&self, filter: &KeyFilter, keys: u64, stream: StreamState) {
         let mut habits = self.habits.lock();
         if let Some(habit) = habits.get_mut(filter.as_str()) {
             habit.listed(keys, stream);
         } else if habits.len() < REMEMBERED_FILTERS_MAX {
-            habits.insert(filter.as_str().into(), Habit::new(keys, stream));
+            habits.insert(filter.as_str().into(), ListingHistory::new(keys, stream));
         }
         self.drop_if_unwanted(&habits);
     }
 
     /// If `filter` uses the mirror, makes its next listing a first one.
-    pub(in crate::store) fn forget(&self, filter: &Filter) {
+    pub(in crate::store) fn forget(&self, filter: &KeyFilter) {
         let mut habits = self.habits.lock();
-        if habits.get(filter.as_str()).is_some_and(Habit::wants_mirror) {
+        if habits.get(filter.as_str()).is_some_and(ListingHistory::wants_mirror) {
             habits.remove(filter.as_str());
             self.drop_if_unwanted(&habits);
         }
     }
 
-    fn drop_if_unwanted(&self, habits: &HashMap<Box<str>, Habit>) {
-        if !habits.values().any(Habit::wants_mirror)
+    fn drop_if_unwanted(&self, habits: &HashMap<Box<str>, ListingHistory>) {
+        if !habits.values().any(ListingHistory::wants_mirror)
             && let Ok(mut kept) = self.kept.try_lock()
         {
             *kept = None;
@@ -79,7 +79,7 @@ impl Mirrors {
     }
 
     /// Calls `work` with the habit of `filter`, if it has one.
-    fn with_habit<T>(&self, filter: &Filter, work: impl FnOnce(&mut Habit) -> T) -> Option<T> {
+    fn with_habit<T>(&self, filter: &KeyFilter, work: impl FnOnce(&mut ListingHistory) -> T) -> Option<T> {
         self.habits.lock().get_mut(filter.as_str()).map(work)
     }
 }
@@ -108,7 +108,7 @@ pub(super) async fn list<B: Bucket>(request: &ListRequest<'_, B>) -> Option<List
             );
         }
     }
-    mirrors.with_habit(filter, Habit::failed);
+    mirrors.with_habit(filter, ListingHistory::failed);
     None
 }
 
@@ -131,12 +131,12 @@ async fn load_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Optio
     });
     let is_reused = kept.is_some();
     let origin = head.origin.clone();
-    let mut new_mirror = Mirror::default();
+    let mut new_mirror = BucketMirror::default();
     let mut head = Some(head);
     let full_scans = &bucket.notes().full_scans;
     // A full scan loads a large mirror faster. Its policy expects the time of the whole listing, of which `by` leaves half.
     if !is_reused && !request.is_paced && full_scans.is_due(filter, env.now(), by.since(env.now()) * 2) {
-        let scan = bucket.drain(by).await.inspect_err(|_| full_scans.record_failure(filter, env.now()))?;
+        let scan = bucket.scan_all(by).await.inspect_err(|_| full_scans.record_failure(filter, env.now()))?;
         new_mirror.take(&scan.entries);
         // The proof needs a head from after these records.
         head = None;
@@ -145,7 +145,7 @@ async fn load_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Optio
     match rounds::list(request, &mut current.mirror, Some(&current.origin), head).await {
         Ok(proved) => {
             if is_reused {
-                mirrors.with_habit(filter, Habit::worked);
+                mirrors.with_habit(filter, ListingHistory::worked);
             }
             Ok(Some(proved))
         }
@@ -164,29 +164,29 @@ mod tests {
     use coordproto::listing::MIRROR_BYTES_MAX;
 
     use super::*;
-    use crate::store::scripted::Scripted;
-    use crate::store::{Expect, Put, ReadConsistency, Write};
+    use crate::store::scripted::ScriptedBucket;
+    use crate::store::{ExpectedRevision, PutAnswer, ReadConsistency, WriteContent};
 
     const KEYS: usize = 64;
 
-    async fn fill(b: &Scripted, bytes: usize) {
-        let value = Write::Value(Bytes::from(vec![0; bytes]));
+    async fn fill(b: &ScriptedBucket, bytes: usize) {
+        let value = WriteContent::Value(Bytes::from(vec![0; bytes]));
         for number in 0..KEYS {
             let key = Key::parse(&format!("k{number}")).unwrap();
-            assert!(matches!(b.raw.put(&key, value.clone(), Expect::Any).await, Ok(Put::Stored(_))));
+            assert!(matches!(b.raw.put(&key, value.clone(), ExpectedRevision::Any).await, Ok(PutAnswer::Stored(_))));
         }
     }
 
     /// Lists, and returns when the kept mirror was loaded.
-    async fn loaded(b: &Scripted) -> Option<Instant> {
-        let listing = b.raw.list(&Filter::every(), &ReadConsistency::Leader, b.raw.deadline()).await.unwrap();
+    async fn loaded(b: &ScriptedBucket) -> Option<Instant> {
+        let listing = b.raw.list(&KeyFilter::every(), &ReadConsistency::Leader, b.raw.deadline()).await.unwrap();
         assert_eq!(listing.entries.len(), KEYS);
         b.raw.notes().mirrors.kept.lock().await.as_ref().map(|kept| kept.loaded)
     }
 
     #[tokio::test(start_paused = true)]
     async fn mirror_is_kept_from_the_second_listing_and_loaded_again_when_old() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         let env = b.raw.env();
         let began = b.raw.env().now();
         fill(&b, 1).await;
@@ -199,12 +199,12 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn mirror_is_dropped_when_only_unfinished_records_are_listed() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         fill(&b, 1).await;
         assert!([loaded(&b).await, loaded(&b).await][1].is_some());
         crate::store::listing::unfinished::list(
             &b.raw,
-            &Filter::every(),
+            &KeyFilter::every(),
             &ReadConsistency::Leader,
             |_, _| true,
             b.raw.deadline(),
@@ -216,7 +216,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn mirror_is_dropped_when_its_bucket_grows_too_large() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         fill(&b, 1).await;
         assert!([loaded(&b).await, loaded(&b).await][1].is_some());
         fill(&b, MIRROR_BYTES_MAX as usize / KEYS).await;

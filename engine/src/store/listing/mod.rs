@@ -25,7 +25,7 @@ pub(super) mod full_scan;
 pub(super) mod key_scan;
 pub(crate) mod large;
 pub(super) mod mirror;
-pub(crate) mod names;
+pub mod names;
 pub(crate) mod paced;
 mod strategy;
 pub(crate) mod unfinished;
@@ -33,7 +33,7 @@ pub(crate) mod unfinished;
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::Filter;
+use coordproto::key::KeyFilter;
 
 use super::{Barrier, Bucket, Listing, ReadConsistency};
 use crate::env::Instant;
@@ -58,7 +58,7 @@ const REMEMBERED_FILTERS_MAX: usize = 64;
 /// A listing that a caller asked for.
 struct ListRequest<'a, B> {
     bucket: &'a B,
-    filter: &'a Filter,
+    filter: &'a KeyFilter,
     /// The write that begins a listing by a quorum. `None` for a listing by the leader.
     barrier: Option<&'a Barrier>,
     /// Whether to read in small requests with pauses.
@@ -77,7 +77,7 @@ impl<B: Bucket> ListRequest<'_, B> {
 /// Implements [`Bucket::list`].
 pub(super) async fn list<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     consistency: &ReadConsistency,
     by: Instant,
 ) -> Result<Listing, Unknown> {
@@ -101,7 +101,7 @@ pub(super) async fn list<B: Bucket>(
 /// As [`run_until`], but [`DEADLINE_GRACE`] later, so that the last request can return its own error instead of a timeout.
 fn within_deadline<B: Bucket, T>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     by: Instant,
     requests: impl Future<Output = Result<T, Unknown>>,
 ) -> impl Future<Output = Result<T, Unknown>> {
@@ -111,7 +111,7 @@ fn within_deadline<B: Bucket, T>(
 /// Runs a listing's requests at a listing's priority, cancels them at `by`, and names the listing in their error.
 async fn run_until<B: Bucket, T>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     by: Instant,
     requests: impl Future<Output = Result<T, Unknown>>,
 ) -> Result<T, Unknown> {
@@ -128,7 +128,7 @@ async fn wait_for_catch_up<B: Bucket>(bucket: &B, stale_replies: u32) {
 }
 
 /// The name of a listing or a watch in its errors.
-pub(super) fn describe<B: Bucket>(bucket: &B, filter: &Filter) -> String {
+pub(super) fn describe<B: Bucket>(bucket: &B, filter: &KeyFilter) -> String {
     format!("{} {filter}", bucket.name())
 }
 

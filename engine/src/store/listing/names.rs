@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 
 use coordproto::answer::Unknown;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::Version;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::KeyVersion;
 use parking_lot::Mutex;
 
 use super::LIST_WITHIN;
@@ -32,7 +32,7 @@ const NAMES_PER_CHANGE: u64 = 20;
 pub(in crate::store) struct PagedClasses(Mutex<VecDeque<ClassNames>>);
 
 impl PagedClasses {
-    fn take(&self, filter: &Filter) -> Option<ClassNames> {
+    fn take(&self, filter: &KeyFilter) -> Option<ClassNames> {
         let mut classes = self.0.lock();
         let at = classes.iter().position(|class| class.filter.as_str() == filter.as_str())?;
         classes.remove(at)
@@ -47,22 +47,22 @@ impl PagedClasses {
 
 #[derive(Debug)]
 struct ClassNames {
-    filter: Filter,
+    filter: KeyFilter,
     position: KeptCursor,
     keys_by_name: BTreeMap<String, Key>,
 }
 
 /// The result of [`page`].
-pub(crate) struct NamePage {
-    pub(crate) versions: Vec<(Key, Version)>,
+pub struct NamePage {
+    pub versions: Vec<(Key, KeyVersion)>,
     /// The `after` of the next page. `None` on the last one.
-    pub(crate) next: Option<String>,
+    pub next: Option<String>,
 }
 
 /// The versions of at most `limit` keys whose names follow `after`.
-pub(crate) async fn page<B: Bucket>(
+pub async fn page<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     name_of: fn(&Key) -> String,
     after: &str,
     limit: usize,
@@ -86,7 +86,7 @@ pub(crate) async fn page<B: Bucket>(
 
 async fn read_names_from_index<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     name_of: fn(&Key) -> String,
     by: Instant,
 ) -> Result<ClassNames, Unknown> {
@@ -102,7 +102,7 @@ async fn read_names_from_index<B: Bucket>(
 /// Takes the names that an earlier page has left, and adds the new ones. `None` without such names, or if an index costs less.
 async fn update_kept_names<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     name_of: fn(&Key) -> String,
     by: Instant,
 ) -> Result<Option<ClassNames>, Unknown> {

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::key::Filter;
-use coordproto::listing::{Collected, Index};
+use coordproto::key::KeyFilter;
+use coordproto::listing::{CollectedRecords, KeyIndex};
 
-use super::batches::{self, BATCH_KEYS, Freshness, SLOW_BATCH_TIME};
+use super::batches::{self, BATCH_KEYS, RequiredFreshness, SLOW_BATCH_TIME};
 use super::{ListRequest, by_index, strategy, within_deadline};
 use crate::env::{Env, Instant};
 use crate::priority::Priority;
@@ -24,7 +24,7 @@ const KEYS_PER_EXTRA_SECOND: u64 = 5000;
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// Gives the same answer as a listing with [`ReadConsistency::Leader`]. An index with many keys extends the deadline.
-pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Listing, Unknown> {
+pub(crate) async fn list<B: Bucket>(bucket: &B, filter: &KeyFilter, by: Instant) -> Result<Listing, Unknown> {
     if bucket.replicas() == 1 {
         // Batches need `allow_direct`, which a bucket with one replica may have off.
         return bucket.list(filter, &ReadConsistency::Leader, by).await;
@@ -60,13 +60,13 @@ pub(super) async fn list_by_index<B: Bucket>(request: &ListRequest<'_, B>) -> Re
 /// Reads small batches with pauses, for as long as full batches could still read the rest by `finish_by`.
 async fn read_values_paced<B: Bucket>(
     bucket: &B,
-    index: &Index,
+    index: &KeyIndex,
     finish_by: Instant,
     by: Instant,
-) -> Result<Collected, Unknown> {
+) -> Result<CollectedRecords, Unknown> {
     let env = bucket.env();
     let names = index.names().collect::<Vec<_>>();
-    let freshness = Freshness::Sequence(index.last_seq);
+    let freshness = RequiredFreshness::Sequence(index.last_seq);
     let mut unread = &names[..];
     let mut entries = Vec::with_capacity(names.len());
     while unread.len() > PACED_BATCH_KEYS {
@@ -96,27 +96,30 @@ mod tests {
     use coordproto::key::Key;
 
     use super::*;
-    use crate::store::faulty::{Fault, Verb};
-    use crate::store::scripted::Scripted;
-    use crate::store::{Expect, Put, Write};
+    use crate::store::faulty::{BucketVerb, Fault};
+    use crate::store::scripted::ScriptedBucket;
+    use crate::store::{ExpectedRevision, PutAnswer, WriteContent};
 
-    async fn fill(b: &Scripted, keys: usize) {
+    async fn fill(b: &ScriptedBucket, keys: usize) {
         for number in 0..keys {
             let key = Key::parse(&format!("k{number}")).unwrap();
-            assert!(matches!(b.raw.put(&key, Write::Value("v".into()), Expect::Any).await, Ok(Put::Stored(_))));
+            assert!(matches!(
+                b.raw.put(&key, WriteContent::Value("v".into()), ExpectedRevision::Any).await,
+                Ok(PutAnswer::Stored(_))
+            ));
         }
     }
 
     /// Lists six batches, and checks that all keys are there. Returns the number of batched direct gets, and the time.
     async fn listed(replicas: u8, faults: Vec<Fault>) -> (usize, Duration) {
-        let b = Scripted::with_replicas(replicas).await;
+        let b = ScriptedBucket::with_replicas(replicas).await;
         let keys = PACED_BATCH_KEYS * 6;
         fill(&b, keys).await;
-        b.befalls(Verb::Copy, faults);
+        b.befalls(BucketVerb::Copy, faults);
         let began = b.raw.env().now();
-        let listing = list(&b.faulty, &Filter::every(), began + Duration::from_secs(10)).await.unwrap();
+        let listing = list(&b.faulty, &KeyFilter::every(), began + Duration::from_secs(10)).await.unwrap();
         assert_eq!(listing.entries.len(), keys);
-        let requests = b.calls.lock().iter().filter(|verb| **verb == Verb::Copy).count();
+        let requests = b.calls.lock().iter().filter(|verb| **verb == BucketVerb::Copy).count();
         (requests, b.raw.env().now().since(began))
     }
 
@@ -131,15 +134,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn many_keys_extend_the_deadline_only_after_the_index() {
-        let b = Scripted::with_replicas(3).await;
+        let b = ScriptedBucket::with_replicas(3).await;
         let second = Duration::from_secs(1);
         fill(&b, KEYS_PER_EXTRA_SECOND as usize * 2).await;
         let delayed = async |verb| {
             b.befalls(verb, [Fault::Delay(second * 2)]);
-            list(&b.faulty, &Filter::every(), b.raw.env().now() + second).await.map(|all| all.entries.len() as u64)
+            list(&b.faulty, &KeyFilter::every(), b.raw.env().now() + second).await.map(|all| all.entries.len() as u64)
         };
-        delayed(Verb::Index).await.unwrap_err();
-        assert_eq!(delayed(Verb::Copy).await, Ok(KEYS_PER_EXTRA_SECOND * 2));
+        delayed(BucketVerb::Index).await.unwrap_err();
+        assert_eq!(delayed(BucketVerb::Copy).await, Ok(KEYS_PER_EXTRA_SECOND * 2));
     }
 
     #[tokio::test(start_paused = true)]
@@ -150,18 +153,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn repeated_listing_loads_the_mirror_in_small_requests_and_then_needs_one() {
-        let b = Scripted::with_replicas(3).await;
+        let b = ScriptedBucket::with_replicas(3).await;
         let delay = Duration::from_millis(10);
         fill(&b, PACED_BATCH_KEYS * 6).await;
         let listed = async || {
             b.calls.lock().clear();
             let began = b.raw.env().now();
-            let listing = list(&b.faulty, &Filter::every(), began + Duration::from_secs(10)).await.unwrap();
+            let listing = list(&b.faulty, &KeyFilter::every(), began + Duration::from_secs(10)).await.unwrap();
             assert_eq!(listing.entries.len(), PACED_BATCH_KEYS * 6);
             (b.calls.lock().len(), b.raw.env().now().since(began))
         };
         listed().await;
-        b.befalls(Verb::Drain, [Fault::Delay(delay); 6]);
+        b.befalls(BucketVerb::Drain, [Fault::Delay(delay); 6]);
         assert_eq!(listed().await, (1 + 6, delay * (6 + 5)), "a head, six tails and five pauses");
         assert_eq!(listed().await, (1, Duration::ZERO));
     }

@@ -5,7 +5,7 @@
 //!
 //! [`unfinished`](super::unfinished) is not chosen here. It leaves records out, so only a caller can ask for it.
 //!
-//! Uses what the bucket's [`Notes`](crate::store::Notes) say about earlier listings. Tests: those of [`super`].
+//! Uses what the bucket's [`Notes`](crate::store::BucketNotes) say about earlier listings. Tests: those of [`super`].
 
 use coordproto::answer::Unknown;
 
@@ -13,7 +13,7 @@ use super::{ListRequest, by_index, full_scan, mirror, paced};
 use crate::store::{Barrier, Bucket, Listing};
 
 /// The ways to list, in the order in which [`choose`] considers them.
-enum Strategy<'a> {
+enum ListingStrategy<'a> {
     /// Updates this process's copy of the bucket. For a class that is listed often and rarely changes.
     Mirror,
     /// The leader's index, then the values in small batches with pauses. For background work.
@@ -30,7 +30,7 @@ enum Strategy<'a> {
 
 /// The shortcuts that a listing may still try.
 #[derive(Clone, Copy)]
-struct Shortcuts {
+struct ListingShortcuts {
     mirror: bool,
     full_scan: bool,
 }
@@ -39,26 +39,26 @@ struct Shortcuts {
 ///
 /// After a failure, a shortcut pauses for a number of listings. `is_due` counts this listing against that pause, so a listing
 /// must not ask twice.
-fn choose<'a, B: Bucket>(request: &ListRequest<'a, B>, allowed: Shortcuts) -> Strategy<'a> {
+fn choose<'a, B: Bucket>(request: &ListRequest<'a, B>, allowed: ListingShortcuts) -> ListingStrategy<'a> {
     if allowed.mirror && mirror::is_due(request) {
-        Strategy::Mirror
+        ListingStrategy::Mirror
     } else if request.is_paced {
-        Strategy::PacedIndex
+        ListingStrategy::PacedIndex
     } else if allowed.full_scan && full_scan::is_due(request) {
-        Strategy::FullScan
+        ListingStrategy::FullScan
     } else if let Some(barrier) = request.barrier {
-        Strategy::IndexByQuorum(barrier)
+        ListingStrategy::IndexByQuorum(barrier)
     } else if request.bucket.replicas() > 1 {
         // A scan could come from a stale replica, with values from before the listing.
-        Strategy::IndexWithBatches
+        ListingStrategy::IndexWithBatches
     } else {
-        Strategy::IndexWithScan
+        ListingStrategy::IndexWithScan
     }
 }
 
 /// Runs strategies until one gives an answer.
 pub(super) async fn run<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listing, Unknown> {
-    let mut allowed = Shortcuts { mirror: true, full_scan: true };
+    let mut allowed = ListingShortcuts { mirror: true, full_scan: true };
     if !request.is_paced && request.bucket.notes().mirrors.is_first_listing(request.filter) {
         // No earlier listing has shown how often the class changes, or how large it is.
         allowed.mirror = false;
@@ -66,18 +66,18 @@ pub(super) async fn run<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Listi
     }
     loop {
         match choose(request, allowed) {
-            Strategy::Mirror => match mirror::list(request).await {
+            ListingStrategy::Mirror => match mirror::list(request).await {
                 Some(listing) => return Ok(listing),
                 None => allowed.mirror = false,
             },
-            Strategy::FullScan => match full_scan::list(request).await {
+            ListingStrategy::FullScan => match full_scan::list(request).await {
                 Some(listing) => return Ok(listing),
-                None => allowed = Shortcuts { mirror: false, full_scan: false },
+                None => allowed = ListingShortcuts { mirror: false, full_scan: false },
             },
-            Strategy::PacedIndex => return paced::list_by_index(request).await,
-            Strategy::IndexByQuorum(barrier) => return by_index::list_by_quorum(request, barrier).await,
-            Strategy::IndexWithBatches => return by_index::list_with_batches(request).await,
-            Strategy::IndexWithScan => return by_index::list_with_scan(request).await,
+            ListingStrategy::PacedIndex => return paced::list_by_index(request).await,
+            ListingStrategy::IndexByQuorum(barrier) => return by_index::list_by_quorum(request, barrier).await,
+            ListingStrategy::IndexWithBatches => return by_index::list_with_batches(request).await,
+            ListingStrategy::IndexWithScan => return by_index::list_with_scan(request).await,
         }
     }
 }

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{Head, Version};
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{KeyVersion, StreamHead};
 use jiff::Timestamp;
 
 use super::cursor::KeptCursor;
@@ -33,7 +33,7 @@ pub(in crate::store) struct UnfinishedCache {
 #[derive(Debug, Default)]
 struct UnfinishedRecords {
     position: KeptCursor,
-    records: BTreeMap<Key, Version>,
+    records: BTreeMap<Key, KeyVersion>,
     /// The number of the last complete reading.
     last_reading: u64,
     /// The number of the last complete reading that wrote a barrier.
@@ -47,10 +47,10 @@ impl UnfinishedRecords {
     async fn update(
         &mut self,
         bucket: &impl Bucket,
-        head: &Head,
+        head: &StreamHead,
         reading: u64,
         needs_barrier: bool,
-        is_finished: impl Fn(&Key, &Version) -> bool + Sync,
+        is_finished: impl Fn(&Key, &KeyVersion) -> bool + Sync,
     ) -> Result<(), Unknown> {
         if !head.origin.has_stream_of(&self.position.origin) {
             *self = UnfinishedRecords::default();
@@ -58,11 +58,11 @@ impl UnfinishedRecords {
         }
         self.records.retain(|key, version| version.revision >= head.first_seq && !is_finished(key, version));
         if needs_barrier || !self.position.has_reached(head) {
-            let mut take = |key: Key, version: Version| match version.value.as_deref() {
+            let mut take = |key: Key, version: KeyVersion| match version.value.as_deref() {
                 Some(value) if !is_finished(&key, &version) => {
                     // A slice would keep the connection's whole buffer alive.
                     let value = Some(Bytes::copy_from_slice(value));
-                    self.records.insert(key, Version { value, ..version });
+                    self.records.insert(key, KeyVersion { value, ..version });
                 }
                 Some(_) | None => {
                     self.records.remove(&key);
@@ -90,9 +90,9 @@ impl UnfinishedRecords {
 /// All callers of one bucket need the same `is_finished`, and a finished version must stay so. A purged record may be listed.
 pub(crate) async fn list<B: Bucket>(
     bucket: &B,
-    filter: &Filter,
+    filter: &KeyFilter,
     consistency: &ReadConsistency,
-    is_finished: impl Fn(&Key, &Version) -> bool + Sync,
+    is_finished: impl Fn(&Key, &KeyVersion) -> bool + Sync,
     by: Instant,
 ) -> Result<Option<Listing>, Unknown> {
     let listing = Box::pin(async {
@@ -121,29 +121,33 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::store::faulty::{Fault, Verb};
-    use crate::store::scripted::Scripted;
-    use crate::store::{Expect, Write};
+    use crate::store::faulty::{BucketVerb, Fault};
+    use crate::store::scripted::ScriptedBucket;
+    use crate::store::{ExpectedRevision, WriteContent};
 
-    async fn count(b: &Scripted, consistency: &ReadConsistency) -> Result<usize, Unknown> {
-        let listed = list(&b.faulty, &Filter::every(), consistency, |_, _| false, b.raw.deadline()).await;
+    async fn count(b: &ScriptedBucket, consistency: &ReadConsistency) -> Result<usize, Unknown> {
+        let listed = list(&b.faulty, &KeyFilter::every(), consistency, |_, _| false, b.raw.deadline()).await;
         listed.map(|listing| listing.unwrap().entries.len())
     }
 
     #[tokio::test(start_paused = true)]
     async fn waiting_listings_share_the_next_reading_but_not_the_one_under_way() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         let consistency = ReadConsistency::Quorum(b.raw.barrier(b.raw.deadline()).await.unwrap());
-        b.befalls(Verb::Put, [Fault::Delay(Duration::from_millis(30))]);
+        b.befalls(BucketVerb::Put, [Fault::Delay(Duration::from_millis(30))]);
         futures_util::future::try_join_all((0..20).map(|_| count(&b, &consistency))).await.unwrap();
-        assert_eq!(b.calls.lock().iter().filter(|verb| **verb == Verb::Put).count(), 2);
+        assert_eq!(b.calls.lock().iter().filter(|verb| **verb == BucketVerb::Put).count(), 2);
     }
 
     #[tokio::test(start_paused = true)]
     async fn interrupted_reading_that_missed_records_is_unknown_and_begins_again() {
-        let b = Scripted::new().await;
+        let b = ScriptedBucket::new().await;
         for key in ["a", "b", "c"] {
-            let _stored = b.raw.put(&Key::parse(key).unwrap(), Write::Value("v".into()), Expect::Any).await.unwrap();
+            let _stored = b
+                .raw
+                .put(&Key::parse(key).unwrap(), WriteContent::Value("v".into()), ExpectedRevision::Any)
+                .await
+                .unwrap();
         }
         b.faulty.notes().unfinished.kept.lock().await.position.cursor.after = 2;
         count(&b, &ReadConsistency::Leader).await.unwrap_err();

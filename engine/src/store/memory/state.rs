@@ -8,25 +8,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use coordproto::answer::Cause;
-use coordproto::api::ages::Ages;
-use coordproto::attempt::Trail;
-use coordproto::key::{Filter, Key};
-use coordproto::listing::{Head, Index, KEYS_MAX, Origin, StreamState, Tail, Version};
+use coordproto::attempt::AttemptTrail;
+use coordproto::jetstream::ages::BucketAges;
+use coordproto::key::{Key, KeyFilter};
+use coordproto::listing::{KEYS_MAX, KeyIndex, KeyVersion, StreamHead, StreamOrigin, StreamState, StreamTail};
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::watch;
 
-use crate::store::{BucketSpec, Condition, Copy, Last, OpenError, Refusal, ReplicaSnapshot, Write};
+use crate::store::{
+    BatchRead, BucketSpec, NewestVersion, OpenError, ReplicaSnapshot, WriteCondition, WriteContent, WriteRefusal,
+};
 
 /// The most keys in one copy, as in a batched direct get.
 pub(super) const COPY_KEYS: usize = 1024;
 
 #[derive(Default)]
-pub(crate) struct State {
+pub(crate) struct BucketState {
     pub(crate) age: Option<Duration>,
-    pub(crate) ages: Option<Ages>,
+    pub(crate) ages: Option<BucketAges>,
     pub(crate) replicas: u8,
-    pub(crate) records: BTreeMap<Key, Version>,
-    pub(super) trails: BTreeMap<Key, Trail>,
+    pub(crate) records: BTreeMap<Key, KeyVersion>,
+    pub(super) trails: BTreeMap<Key, AttemptTrail>,
     pub(crate) by_revision: BTreeMap<u64, Key>,
     /// The last sequence. Scans wait for it to change.
     pub(super) last: watch::Sender<u64>,
@@ -34,14 +36,14 @@ pub(crate) struct State {
 
 /// The records of a bucket at one moment.
 pub(super) struct SavedRecords {
-    records: BTreeMap<Key, Version>,
-    trails: BTreeMap<Key, Trail>,
+    records: BTreeMap<Key, KeyVersion>,
+    trails: BTreeMap<Key, AttemptTrail>,
     last_seq: u64,
 }
 
-impl State {
-    pub(crate) fn new(spec: &BucketSpec) -> State {
-        State { age: spec.age, replicas: spec.replicas, ..State::default() }
+impl BucketState {
+    pub(crate) fn new(spec: &BucketSpec) -> BucketState {
+        BucketState { age: spec.age, replicas: spec.replicas, ..BucketState::default() }
     }
 
     /// Checks a specification against the bucket, and raises the age if it asks for that.
@@ -50,7 +52,7 @@ impl State {
         Ok(())
     }
 
-    pub(crate) fn raise_age(&mut self, ages: Ages) {
+    pub(crate) fn raise_age(&mut self, ages: BucketAges) {
         if self.age < Some(ages.seat_ttl) {
             self.age = Some(ages.seat_ttl);
             self.ages = Some(ages);
@@ -85,30 +87,30 @@ impl State {
         }
     }
 
-    pub(crate) fn find(&self, key: &Key) -> Option<Last> {
+    pub(crate) fn find(&self, key: &Key) -> Option<NewestVersion> {
         let version = self.records.get(key)?.clone();
-        Some(Last { version, trail: self.trails.get(key).cloned().unwrap_or_default() })
+        Some(NewestVersion { version, trail: self.trails.get(key).cloned().unwrap_or_default() })
     }
 
     /// Compares a write's condition, and returns the trail to store with it.
-    pub(crate) fn admit(&self, key: &Key, condition: Option<Condition>) -> Result<Trail, Refusal> {
+    pub(crate) fn admit(&self, key: &Key, condition: Option<WriteCondition>) -> Result<AttemptTrail, WriteRefusal> {
         let stands = self.records.get(key).map_or(0, |version| version.revision);
         match condition {
-            Some(condition) if condition.over < stands => Err(Refusal::Newer(stands)),
-            Some(condition) if condition.over > stands => Err(Refusal::Doubtful),
-            Some(condition) => Ok(Trail { over: Some(stands), text: condition.attempt.map(Into::into) }),
-            None => Ok(Trail::default()),
+            Some(condition) if condition.over < stands => Err(WriteRefusal::Newer(stands)),
+            Some(condition) if condition.over > stands => Err(WriteRefusal::Doubtful),
+            Some(condition) => Ok(AttemptTrail { over: Some(stands), text: condition.attempt.map(Into::into) }),
+            None => Ok(AttemptTrail::default()),
         }
     }
 
-    pub(crate) fn write(&mut self, key: &Key, write: Write, trail: Trail, now: Timestamp) -> u64 {
+    pub(crate) fn write(&mut self, key: &Key, write: WriteContent, trail: AttemptTrail, now: Timestamp) -> u64 {
         self.trails.insert(key.clone(), trail);
         let value = match write {
-            Write::Value(value) => Some(value),
-            Write::Removal => None,
+            WriteContent::Value(value) => Some(value),
+            WriteContent::Removal => None,
         };
         let revision = *self.last.borrow() + 1;
-        let version = Version { revision, written: now, value };
+        let version = KeyVersion { revision, written: now, value };
         if let Some(replaced) = self.records.insert(key.clone(), version) {
             self.by_revision.remove(&replaced.revision);
         }
@@ -129,31 +131,31 @@ impl State {
         }
     }
 
-    pub(crate) fn purge_all(&mut self, filter: &Filter, through: u64) {
-        let State { records, trails, by_revision, last, .. } = self;
+    pub(crate) fn purge_all(&mut self, filter: &KeyFilter, through: u64) {
+        let BucketState { records, trails, by_revision, last, .. } = self;
         for (_, key) in by_revision.extract_if(..=through, |_, key| filter.selects(key.as_str())) {
             records.remove(&key);
             trails.remove(&key);
         }
-        if *filter == Filter::every() {
+        if *filter == KeyFilter::every() {
             last.send_modify(|last| *last = through.max(*last));
         }
     }
 
-    pub(crate) fn index(&self, filter: &Filter, clock: Timestamp) -> Result<Index, Cause> {
+    pub(crate) fn index(&self, filter: &KeyFilter, clock: Timestamp) -> Result<KeyIndex, Cause> {
         self.index_up_to(KEYS_MAX, filter, clock)
     }
 
-    pub(crate) fn index_up_to(&self, most: u64, filter: &Filter, clock: Timestamp) -> Result<Index, Cause> {
+    pub(crate) fn index_up_to(&self, most: u64, filter: &KeyFilter, clock: Timestamp) -> Result<KeyIndex, Cause> {
         let keys: Vec<Key> = self.records.keys().filter(|key| selects(filter, key)).cloned().collect();
         // The limit of the broker's index, which a fleet would reach.
         if keys.len() as u64 > most {
             return Err(Cause::TooMany { keys: keys.len() as u64, most });
         }
-        Ok(Index::of_keys(keys, self.standing(clock)))
+        Ok(KeyIndex::of_keys(keys, self.standing(clock)))
     }
 
-    pub(crate) fn copy(&self, names: &[impl AsRef<str>]) -> Copy {
+    pub(crate) fn copy(&self, names: &[impl AsRef<str>]) -> BatchRead {
         let mut held = BTreeMap::new();
         for name in names.iter().map(AsRef::as_ref) {
             match name.strip_suffix('>') {
@@ -171,25 +173,26 @@ impl State {
             }
         }
         if held.len() > COPY_KEYS {
-            return Copy::TooMuch;
+            return BatchRead::TooMuch;
         }
         let last_seq = (!held.is_empty()).then(|| *self.last.borrow());
         let entries = held.into_iter().map(|(key, version)| (key.clone(), version.clone())).collect();
-        Copy::Whole(ReplicaSnapshot { entries, last_seq })
+        BatchRead::Whole(ReplicaSnapshot { entries, last_seq })
     }
 
-    pub(crate) fn head(&self, clock: Timestamp, origin: Origin) -> Head {
+    pub(crate) fn head(&self, clock: Timestamp, origin: StreamOrigin) -> StreamHead {
         let stream = self.standing(clock);
         let first_seq = self.by_revision.keys().next().map_or(stream.last_seq + 1, |first| *first);
-        let size = |(key, version): (&Key, &Version)| key.as_str().len() + version.value.as_ref().map_or(0, Bytes::len);
-        Head::new(stream, first_seq, self.records.iter().map(size).sum::<usize>() as u64, origin)
+        let size =
+            |(key, version): (&Key, &KeyVersion)| key.as_str().len() + version.value.as_ref().map_or(0, Bytes::len);
+        StreamHead::new(stream, first_seq, self.records.iter().map(size).sum::<usize>() as u64, origin)
     }
 
-    pub(crate) fn tail(&self, filter: &Filter, after: u64, most: usize) -> Tail {
+    pub(crate) fn tail(&self, filter: &KeyFilter, after: u64, most: usize) -> StreamTail {
         let later = self.by_revision.range((Bound::Excluded(after), Bound::Unbounded));
         let mut keys = later.map(|(_, key)| key).filter(|key| filter.selects(key.as_str()));
         let entries = keys.by_ref().take(most.clamp(1, COPY_KEYS)).map(|key| (key.clone(), self.records[key].clone()));
-        Tail::new(entries.collect(), 0, keys.count() as u64)
+        StreamTail::new(entries.collect(), 0, keys.count() as u64)
     }
 }
 
@@ -199,6 +202,6 @@ pub(crate) fn delivered_key(key: Key) -> Option<Key> {
 }
 
 /// Listings skip the barrier's key.
-fn selects(filter: &Filter, key: &Key) -> bool {
+fn selects(filter: &KeyFilter, key: &Key) -> bool {
     *key != Key::barrier() && filter.selects(key.as_str())
 }

@@ -1,12 +1,12 @@
 //! Reads the leader's index of a filter, on one page or on several.
 //!
-//! Uses [`coordproto::listing::Pages`]. Tests: `tests/tests/cluster/sizes.rs`.
+//! Uses [`coordproto::listing::PagedIndex`]. Tests: `tests/tests/cluster/sizes.rs`.
 
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::Filter;
-use coordproto::listing::{Index, KEYS_MAX, PAGED_KEYS_MAX, Pages, is_whole};
+use coordproto::key::KeyFilter;
+use coordproto::listing::{KEYS_MAX, KeyIndex, PAGED_KEYS_MAX, PagedIndex, is_whole};
 
 use super::{NatsBucket, stream_state};
 use crate::env::Instant;
@@ -37,9 +37,14 @@ impl NatsBucket {
         (INDEX_TIME_PER_NAME * self.notes.records().min(PAGED_KEYS_MAX) as u32).min(by.since(self.env().now()) / 2)
     }
 
-    pub(super) async fn read_index(&self, filter: &Filter, limit: IndexPages, by: Instant) -> Result<Index, Unknown> {
+    pub(super) async fn read_index(
+        &self,
+        filter: &KeyFilter,
+        limit: IndexPages,
+        by: Instant,
+    ) -> Result<KeyIndex, Unknown> {
         let subject = self.subject(filter.as_str());
-        let mut pages = Pages::default();
+        let mut pages = PagedIndex::default();
         let mut first = None;
         let unknown = |cause| self.unknown(OP, cause);
         loop {
@@ -48,7 +53,7 @@ impl NatsBucket {
             let stream = stream_state(&info);
             if first.is_none() && (info.total <= KEYS_MAX || limit == IndexPages::One) {
                 is_whole(info.total, info.subjects.len()).map_err(unknown)?;
-                return Ok(Index::of_subjects(info.subjects, &self.prefix, stream));
+                return Ok(KeyIndex::of_subjects(info.subjects, &self.prefix, stream));
             }
             let (began, restarts) = *first.get_or_insert_with(|| (stream, self.jetstream.restarts()));
             // If the store went back to an older copy meanwhile, the pages do not belong together.

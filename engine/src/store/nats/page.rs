@@ -10,14 +10,14 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::api::requests::DRAIN_BYTES;
-use coordproto::key::Filter;
-use coordproto::listing::{Head, Tail};
+use coordproto::jetstream::requests::DRAIN_BYTES;
+use coordproto::key::KeyFilter;
+use coordproto::listing::{StreamHead, StreamTail};
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 
 use super::NatsBucket;
 use crate::env::Instant;
-use crate::jetstream::Record;
+use crate::jetstream::StreamRecord;
 use crate::store::Bucket;
 use crate::store::listing::cursor::PAGE_RECORDS;
 
@@ -46,13 +46,13 @@ const SINGLE_CHANGES_TIMEOUT: Duration = Duration::from_millis(50);
 const SINGLE_CHANGES_ROUNDS: usize = 3;
 
 /// With a gap in the sequence, the broker visits all keys for each batch.
-fn has_gaps(Head { stream, first_seq, .. }: &Head) -> bool {
+fn has_gaps(StreamHead { stream, first_seq, .. }: &StreamHead) -> bool {
     stream.last_seq.saturating_sub(*first_seq) >= stream.records
 }
 
 /// The result of [`walk_page`].
 struct WalkedPage {
-    records: Vec<Record>,
+    records: Vec<StreamRecord>,
     /// About how many records follow. `None` if only a batch can show that.
     pending: Option<u64>,
 }
@@ -70,7 +70,7 @@ async fn walk_page<L, W>(
 ) -> Result<WalkedPage, Unknown>
 where
     L: Future<Output = Result<u64, Unknown>>,
-    W: Future<Output = Result<Vec<Record>, Unknown>>,
+    W: Future<Output = Result<Vec<StreamRecord>, Unknown>>,
 {
     let mut page = Vec::new();
     while after < last {
@@ -94,9 +94,13 @@ where
 }
 
 /// The records after `after` and up to `last` at least. `None` if a replica stays stale.
-async fn read_singly<F>(mut after: u64, last: u64, each: impl Fn(u64) -> F) -> Result<Option<Vec<Record>>, Unknown>
+async fn read_singly<F>(
+    mut after: u64,
+    last: u64,
+    each: impl Fn(u64) -> F,
+) -> Result<Option<Vec<StreamRecord>>, Unknown>
 where
-    F: Future<Output = Result<Vec<Record>, Unknown>>,
+    F: Future<Output = Result<Vec<StreamRecord>, Unknown>>,
 {
     let mut records = Vec::new();
     for _ in 0..SINGLE_CHANGES_ROUNDS {
@@ -111,7 +115,7 @@ where
 
 impl NatsBucket {
     /// Implements [`Bucket::page_after`]. Boxed, because the futures of its callers are near the compiler's limit of depth.
-    pub(super) fn read_page(&self, after: u64, most: usize, by: Instant) -> BoxFuture<'_, Result<Tail, Unknown>> {
+    pub(super) fn read_page(&self, after: u64, most: usize, by: Instant) -> BoxFuture<'_, Result<StreamTail, Unknown>> {
         Box::pin(async move {
             let keys = self.notes().records();
             let began = self.env().now();
@@ -121,7 +125,7 @@ impl NatsBucket {
                 && let Some(head) = self.head(by).await?.filter(has_gaps)
             {
                 let has_time = || self.env().now() < by.min(began + batch_time);
-                let last_seq = || self.standing(self.deadline()).map_ok(|stream| stream.last_seq).boxed();
+                let last_seq = || self.stream_state(self.deadline()).map_ok(|stream| stream.last_seq).boxed();
                 let walk = |after, most| self.jetstream.walk(&self.stream, after, most, by).boxed();
                 let WalkedPage { mut records, pending } =
                     walk_page(after, head.stream.last_seq, most, has_time, last_seq, walk).await?;
@@ -133,7 +137,7 @@ impl NatsBucket {
                 records.extend(rest);
                 return Ok(self.tail_of(records, pending));
             }
-            self.tail(&Filter::every(), after, most, by).await
+            self.tail(&KeyFilter::every(), after, most, by).await
         })
     }
 
@@ -144,7 +148,7 @@ impl NatsBucket {
         last: u64,
         most: usize,
         by: Instant,
-    ) -> BoxFuture<'_, Result<Tail, Unknown>> {
+    ) -> BoxFuture<'_, Result<StreamTail, Unknown>> {
         Box::pin(async move {
             let few = (self.notes().records() / COUNTED_PER_REQUEST).min(SINGLE_CHANGES_MAX).min(most as u64);
             let slow_at = by.min(self.env().now() + self.jetstream.distance().allow(SINGLE_CHANGES_TIMEOUT, 1));
@@ -156,7 +160,7 @@ impl NatsBucket {
             {
                 return Ok(self.tail_of(records, 0));
             }
-            self.tail(&Filter::every(), after, most, by).await
+            self.tail(&KeyFilter::every(), after, most, by).await
         })
     }
 
@@ -173,14 +177,18 @@ impl NatsBucket {
         after: u64,
         most: usize,
         by: Instant,
-    ) -> impl Future<Output = Result<(Vec<Record>, u64), Unknown>> + Send + 'a {
+    ) -> impl Future<Output = Result<(Vec<StreamRecord>, u64), Unknown>> + Send + 'a {
         let counting_time = if subject == ">" { self.counting_time() } else { Duration::ZERO };
         self.jetstream.next_many(&self.stream, subject, (after, most), counting_time, by)
     }
 
     /// Implements [`Bucket::first_pages`] with one consumer, so that the broker visits the keys only once. The caller reads the
     /// rest in pages, so a failure costs only time.
-    pub(super) fn stream_pages<'a>(&'a self, take: &'a mut (dyn FnMut(Tail) + Send), by: Instant) -> BoxFuture<'a, ()> {
+    pub(super) fn stream_pages<'a>(
+        &'a self,
+        take: &'a mut (dyn FnMut(StreamTail) + Send),
+        by: Instant,
+    ) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             if !self.keeps_one_revision || self.notes().records() <= VISITED_KEYS_MAX {
                 return;
@@ -199,11 +207,11 @@ impl NatsBucket {
         })
     }
 
-    pub(super) fn tail_of(&self, records: Vec<Record>, pending: u64) -> Tail {
+    pub(super) fn tail_of(&self, records: Vec<StreamRecord>, pending: u64) -> StreamTail {
         let delivered = records.len();
         let entries: Vec<_> = records.into_iter().filter_map(|record| self.entry(record)).collect();
         let others = (delivered - entries.len()) as u64;
-        Tail::new(entries, others, pending)
+        StreamTail::new(entries, others, pending)
     }
 }
 
@@ -218,7 +226,7 @@ mod tests {
     async fn page(growth: u64, most: usize, exists: impl Fn(&u64) -> bool) -> (Vec<u64>, Option<u64>) {
         let last = Cell::new(3);
         let time = jiff::Timestamp::UNIX_EPOCH;
-        let record = |revision| Record { subject: "k".into(), revision, time, value: "v".into(), marker: None };
+        let record = |revision| StreamRecord { subject: "k".into(), revision, time, value: "v".into(), marker: None };
         let has_time = || last.get() < 20;
         let last_seq = || ready(Ok(last.replace(last.get() + growth) + growth));
         let walk =
@@ -247,7 +255,7 @@ mod tests {
     async fn single_requests_give_up_if_stale_replies_keep_cutting_them_short() {
         let time = jiff::Timestamp::UNIX_EPOCH;
         let one = async |after: u64| {
-            Ok(vec![Record { subject: "k".into(), revision: after + 1, time, value: "v".into(), marker: None }])
+            Ok(vec![StreamRecord { subject: "k".into(), revision: after + 1, time, value: "v".into(), marker: None }])
         };
         for (last, read) in [(13, Some(3)), (14, None)] {
             assert_eq!(read_singly(10, last, one).await.unwrap().map(|records| records.len()), read);

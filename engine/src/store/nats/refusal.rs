@@ -1,11 +1,11 @@
 //! Words a server's refusal of a bucket, with the setting that helps under the name that the user knows.
 //!
-//! Uses [`coordproto::api::lasting`]. Tests: `engine/node/tests/node/external/limits.rs`.
+//! Uses [`coordproto::jetstream::lasting`]. Tests: `engine/node/tests/node/external/limits.rs`.
 
 use coordproto::answer::BadArgument;
-use coordproto::api::lasting::{BucketSetting, Lasting};
+use coordproto::jetstream::lasting::{BucketSetting, LastingRefusal};
 
-use super::Nats;
+use super::NatsStore;
 use crate::store::OpenError;
 
 /// What a user writes to change the settings of the buckets: a method, a key of a file, or a flag.
@@ -23,8 +23,8 @@ impl SettingNames {
         SettingNames { replicas: "Connect::replicas", prefix: "Connect::prefix", size: "Access::with_bucket_bytes" };
 }
 
-impl Nats {
-    pub(super) fn refused_bucket(&self, bucket: &str, refusal: &Lasting) -> OpenError {
+impl NatsStore {
+    pub(super) fn refused_bucket(&self, bucket: &str, refusal: &LastingRefusal) -> OpenError {
         let name = refusal.setting.map(|setting| match setting {
             BucketSetting::Replicas => self.setting_names.replicas,
             BucketSetting::Prefix => self.setting_names.prefix,

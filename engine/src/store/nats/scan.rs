@@ -3,17 +3,17 @@
 //! Uses an ephemeral consumer of [`crate::jetstream`]. Tests: `tests/tests/contract.rs`.
 
 use coordproto::answer::Unknown;
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 
 use super::NatsBucket;
 use crate::env::Instant;
 use crate::jetstream;
-use crate::store::{Delivery, KeyScan};
+use crate::store::{KeyScan, ScannedRecord};
 
 /// A scan of a [`NatsBucket`].
 pub struct NatsPass {
     pub(super) bucket: NatsBucket,
-    pub(super) pass: jetstream::KeyScan,
+    pub(super) pass: jetstream::ConsumerScan,
 }
 
 impl KeyScan for NatsPass {
@@ -21,11 +21,11 @@ impl KeyScan for NatsPass {
         self.pass.to_deliver()
     }
 
-    async fn next(&mut self, by: Instant) -> Result<Delivery, Unknown> {
-        let jetstream::Delivery { record, pending } = self.pass.next(by).await?;
+    async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
+        let jetstream::ConsumerDelivery { record, pending } = self.pass.next(by).await?;
         let value = record.marker.is_none().then_some(record.value);
-        let version = Version { revision: record.revision, written: record.time, value };
-        Ok(Delivery { key: self.bucket.key(&record.subject), version, pending })
+        let version = KeyVersion { revision: record.revision, written: record.time, value };
+        Ok(ScannedRecord { key: self.bucket.key(&record.subject), version, pending })
     }
 
     async fn end(self, by: Instant) -> Result<(), Unknown> {

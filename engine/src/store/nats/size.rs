@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use coordproto::answer::Unknown;
-use coordproto::api::Info;
-use coordproto::api::ages::change_age;
-use coordproto::api::requests::StreamConfig;
+use coordproto::jetstream::StreamInfo;
+use coordproto::jetstream::ages::change_age;
+use coordproto::jetstream::requests::StreamConfig;
 
-use super::{Nats, NatsBucket};
+use super::{NatsBucket, NatsStore};
 use crate::store::{Bucket, OpenError};
 
 /// What one replica of a bucket holds, and its limits.
@@ -26,7 +26,7 @@ pub struct BucketSize {
     pub age: Option<Duration>,
 }
 
-impl Nats {
+impl NatsStore {
     /// The `max_bytes` of a limited bucket.
     pub(super) fn max_bytes(&self, bucket: &str) -> Option<i64> {
         let is_own_slot = |slot: &str| bucket.strip_suffix(slot).is_some_and(|prefix| prefix.ends_with('_'));
@@ -59,7 +59,7 @@ impl NatsBucket {
         *self.size.lock()
     }
 
-    pub(super) fn note_size(&self, info: &Info) {
+    pub(super) fn note_size(&self, info: &StreamInfo) {
         *self.size.lock() = match info.config() {
             Err(_unreadable) => None,
             Ok(config) => Some(BucketSize {
@@ -71,7 +71,8 @@ impl NatsBucket {
         };
     }
 
-    pub(crate) async fn set_age(&self, age: Duration) -> Result<(), Unknown> {
+    /// Sets for how long the bucket keeps its records.
+    pub async fn set_age(&self, age: Duration) -> Result<(), Unknown> {
         const OP: &str = "set age";
         let info = self.info(None, self.deadline()).await?.ok_or_else(|| self.stream_not_found(OP))?;
         let mut config = info.config().map_err(|garbage| self.unknown(OP, garbage.into()))?;

@@ -64,7 +64,7 @@ async fn unknown_reserve_and_settlement_count_once_after_their_repeats() {
 async fn repeat_of_a_charge_that_ended_in_doubt_is_not_retriable() {
     let shared = SharedAccount::new().await;
     shared.link.choose(|call| {
-        if call.about.ends_with("ada") && call.verb == Verb::Put { Fault::TooLarge } else { Fault::None }
+        if call.about.ends_with("ada") && call.verb == BucketVerb::Put { Fault::TooLarge } else { Fault::None }
     });
     shared.own.charge_with_id("call", 7).await.unwrap_err();
     let error = shared.other.charge_with_id("call", 7).await.unwrap_err();
@@ -74,7 +74,7 @@ async fn repeat_of_a_charge_that_ended_in_doubt_is_not_retriable() {
 
 #[tokio::test]
 async fn ids_belong_to_their_budget_and_need_no_ledger() {
-    let program = engine::embedded().leases_only().await.unwrap();
+    let program = engine::embedded().await.unwrap();
     for (name, tokens) in [("models", 5), ("mails", 7)] {
         let budget = program.budget(name, "UTC").await.unwrap();
         budget.charge_with_id("call", tokens).await.unwrap().unwrap();

@@ -70,7 +70,7 @@ async fn short_call_is_never_renewed() {
     let writes = Arc::new(AtomicUsize::new(0));
     let counted = writes.clone();
     shared.link.choose(move |call| {
-        counted.fetch_add(usize::from(call.verb == Verb::Put), Ordering::Relaxed);
+        counted.fetch_add(usize::from(call.verb == BucketVerb::Put), Ordering::Relaxed);
         Fault::None
     });
     let reserved = shared.own.reserve(800).await.unwrap().unwrap();

@@ -11,7 +11,7 @@ mod workers;
 
 use std::time::Duration;
 
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
@@ -96,7 +96,7 @@ pub(crate) async fn measure(
     plan: &BaselinePlan,
     run: &Run,
     target: &Target,
-    first: &Nats,
+    first: &NatsStore,
 ) -> Result<Map<String, Value>, Unavailable> {
     let testbed = Testbed::open(run, &target.access, first, plan.keys).await?;
     let mut entries = Map::new();

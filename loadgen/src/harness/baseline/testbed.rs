@@ -9,8 +9,8 @@ use coordproto::answer::BadArgument;
 use coordproto::key::Key;
 use engine::broker::{Access, Auth};
 use engine::env::Env;
-use engine::store::nats::Nats;
-use engine::store::{Bucket, Expect, Store, Write};
+use engine::store::nats::NatsStore;
+use engine::store::{Bucket, ExpectedRevision, Store, WriteContent};
 use engine::tasks::{self, Task};
 use futures_util::future::try_join_all;
 
@@ -52,14 +52,19 @@ impl Testbed {
     ///
     /// # Errors
     /// A bad argument when the brokers need TLS or a credentials file, which a raw client does not support.
-    pub(crate) async fn open(run: &Run, access: &Access, store: &Nats, keys: usize) -> Result<Testbed, Unavailable> {
+    pub(crate) async fn open(
+        run: &Run,
+        access: &Access,
+        store: &NatsStore,
+        keys: usize,
+    ) -> Result<Testbed, Unavailable> {
         const AT_ONCE: usize = 256;
         let (addresses, user) = reachable(access)?;
         let bucket = run.bucket(super::BUCKET);
         let filled = store.open(&bucket).await?;
         let names: Vec<Key> = (0..keys).map(|key| Key::parse(&format!("scanned.{key}"))).collect::<Result<_, _>>()?;
         for names in names.chunks(AT_ONCE) {
-            let write = |name| filled.put(name, Write::Value(Bytes::from_static(VALUE)), Expect::Any);
+            let write = |name| filled.put(name, WriteContent::Value(Bytes::from_static(VALUE)), ExpectedRevision::Any);
             let written = try_join_all(names.iter().map(write)).await;
             written.map_err(|error| BaselineError::Unexpected(error.to_string()))?;
         }

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use coordproto::api::requests::{self, ConsumerConfig};
-use coordproto::api::{Judged, Put, Reply, puback, reply, verdict};
+use coordproto::jetstream::requests::{self, ConsumerConfig};
+use coordproto::jetstream::{ApiReply, PublishVerdict, ReplyVerdict, puback, reply, verdict};
 use engine::env::{Env, Instant};
 
 use super::Single;
@@ -152,7 +152,7 @@ impl Worker {
                         client.queue(format_args!("PUB {resume} 0\r\n\r\n"));
                     }
                 } else if message.number() == Some(CREATE) {
-                    let Ok(Reply::Ok(matching)) = reply::consumer(message.payload) else {
+                    let Ok(ApiReply::Ok(matching)) = reply::consumer(message.payload) else {
                         return Err(message.unexpected());
                     };
                     created = true;
@@ -162,7 +162,7 @@ impl Worker {
             client.queue(format_args!("UNSUB 2\r\n"));
             client.send(DELETE, format_args!("$JS.API.CONSUMER.DELETE.{stream}.{name}"), "", b"");
             let deleted = |message: &Message<'_>| match reply::deleted(message.payload) {
-                Ok(Reply::Ok(())) => Ok(()),
+                Ok(ApiReply::Ok(())) => Ok(()),
                 _ => Err(message.unexpected()),
             };
             client.reply(DELETE, deleted).await?;
@@ -234,8 +234,8 @@ fn compare_and_set(client: &mut RawClient, number: u32, subject: impl std::fmt::
 /// The revision of a stored value; `None` after a conflict.
 pub(super) fn stored(message: &Message<'_>) -> Result<Option<u64>, BaselineError> {
     match verdict::put(Some(0), None, puback::parse(message.payload)) {
-        Judged::Final(Ok(Put::Stored { revision, .. })) => Ok(Some(revision)),
-        Judged::Final(Ok(Put::Refused(_))) => Ok(None),
+        ReplyVerdict::Final(Ok(PublishVerdict::Stored { revision, .. })) => Ok(Some(revision)),
+        ReplyVerdict::Final(Ok(PublishVerdict::Refused(_))) => Ok(None),
         _ => Err(message.unexpected()),
     }
 }
@@ -249,11 +249,11 @@ fn read(client: &mut RawClient, number: u32, stream: &str, subject: &str) {
 /// The revision and the count of a record; both are 0 without a record.
 fn record(message: &Message<'_>, subject: &str) -> Result<(u64, u64), BaselineError> {
     match verdict::leader_read(None, message.payload, subject, 0) {
-        Judged::Final(Ok(Some(stored))) => {
+        ReplyVerdict::Final(Ok(Some(stored))) => {
             let count = std::str::from_utf8(&stored.value).ok().and_then(|count| count.parse().ok());
             Ok((stored.revision, count.ok_or_else(|| message.unexpected())?))
         }
-        Judged::Final(Ok(None)) => Ok((0, 0)),
+        ReplyVerdict::Final(Ok(None)) => Ok((0, 0)),
         _ => Err(message.unexpected()),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `docs/measuring/report.md` describes the JSON. Tests: `compare/tests.rs`.
 
-use coordproto::terminal::{self, line};
+use nodeproto::terminal::{self, line};
 use serde_json::{Value, json};
 
 use super::{Comparison, Finding, MEDIAN, REQUESTS, Row, TAIL};

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use coordproto::terminal::{self, line};
+use nodeproto::terminal::{self, line};
 
 use super::{Arrivals, Report};
 use crate::measure::recorder::{Outcome, Snapshot};

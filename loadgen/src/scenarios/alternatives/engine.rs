@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::key::{Class, Filter, Key, Resource};
-use coordproto::listing::Version;
-use engine::lease::{self, Claim, Lease, LeaseRequest, LeaseView, Release, Renew};
-use engine::store::nats::{Nats, NatsBucket};
-use engine::store::{Bucket, BucketSpec, Expect, Listing, Put, ReadConsistency, Store, Write};
+use coordproto::key::{Key, KeyClass, KeyFilter, Resource};
+use coordproto::listing::KeyVersion;
+use engine::lease::{self, LeaseClaim, LeaseRequest, LeaseView, ReleaseAnswer, RenewAnswer, Tenure};
+use engine::store::nats::{NatsBucket, NatsStore};
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, Listing, PutAnswer, ReadConsistency, Store, WriteContent};
 
 use super::nodes::{Answer, Claimed, Failed, Holding, Leases, failed};
 use super::records::Records;
@@ -25,17 +25,17 @@ const LIST_WITHIN: Duration = Duration::from_secs(30);
 
 /// The engine, with one connection for each node. With bound seats, each node also has its presence.
 #[derive(Clone)]
-pub(super) struct Engine(Vec<lease::Leases<Nats>>, Vec<Lease>);
+pub(super) struct Engine(Vec<lease::Leases<NatsStore>>, Vec<Tenure>);
 
 impl Engine {
-    pub(super) async fn open(nodes: Vec<lease::Leases<Nats>>, is_bound: bool) -> Result<Engine, Failed> {
+    pub(super) async fn open(nodes: Vec<lease::Leases<NatsStore>>, is_bound: bool) -> Result<Engine, Failed> {
         let mut engine = Engine(nodes, Vec::new());
         for node in (0..engine.0.len()).filter(|_| is_bound) {
             let leases = &engine.0[node];
             leases.bind_seats(leases.lease_ttl() * SEAT_TTL_FACTOR).await.map_err(failed)?;
             match Box::pin(leases.claim(&engine.request(node, &format!("node:n{node}"))?)).await.map_err(failed)? {
-                Claim::Held(presence) => engine.1.push(presence),
-                Claim::Refused(refusal) => return Err(failed(refusal)),
+                LeaseClaim::Held(presence) => engine.1.push(presence),
+                LeaseClaim::Refused(refusal) => return Err(failed(refusal)),
             }
         }
         Ok(engine)
@@ -45,29 +45,29 @@ impl Engine {
         Ok(LeaseRequest::new(Resource::parse(name).map_err(failed)?, format!("n{node}:0"), self.0[node].lease_ttl()))
     }
 
-    async fn renew_all(&self, node: usize, leases: &[Lease]) -> Vec<Answer> {
+    async fn renew_all(&self, node: usize, leases: &[Tenure]) -> Vec<Answer> {
         let renewals = self.0[node].renew_all(leases).await.into_iter();
-        renewals.map(|renewal| Ok(renewal.answer.map_err(failed)? == Renew::Extended)).collect()
+        renewals.map(|renewal| Ok(renewal.answer.map_err(failed)? == RenewAnswer::Extended)).collect()
     }
 }
 
-fn claimed(answer: Result<Claim, Error>) -> Claimed<Lease> {
+fn claimed(answer: Result<LeaseClaim, Error>) -> Claimed<Tenure> {
     match answer.map_err(failed)? {
-        Claim::Held(lease) => {
+        LeaseClaim::Held(lease) => {
             let token = lease.epoch();
             Ok(Some((lease, token)))
         }
-        Claim::Refused(_) => Ok(None),
+        LeaseClaim::Refused(_) => Ok(None),
     }
 }
 
 impl Leases for Engine {
-    type Lease = Lease;
+    type Lease = Tenure;
     type Listing = Vec<LeaseView>;
 
     const RENEWS_APART: bool = false;
 
-    async fn claim(&self, node: usize, seat: &str) -> Claimed<Lease> {
+    async fn claim(&self, node: usize, seat: &str) -> Claimed<Tenure> {
         let leases = &self.0[node];
         let request = self.request(node, &format!("seat:{seat}"))?;
         let claim = match self.1.get(node) {
@@ -77,7 +77,7 @@ impl Leases for Engine {
         claimed(claim)
     }
 
-    async fn claim_all(&self, node: usize, seats: &[String]) -> Vec<Claimed<Lease>> {
+    async fn claim_all(&self, node: usize, seats: &[String]) -> Vec<Claimed<Tenure>> {
         let leases = &self.0[node];
         let requests = seats.iter().map(|seat| self.request(node, &format!("seat:{seat}")));
         let requests = match requests.collect::<Result<Vec<_>, _>>() {
@@ -102,7 +102,7 @@ impl Leases for Engine {
     }
 
     /// A node renews its bound seats in one of 20 heartbeats. So in the one that is measured, one of 20 nodes does.
-    async fn renew(&self, node: usize, leases: &mut [Lease], _cheapest: bool) -> Vec<Answer> {
+    async fn renew(&self, node: usize, leases: &mut [Tenure], _cheapest: bool) -> Vec<Answer> {
         let Some(presence) = self.1.get(node..=node) else { return self.renew_all(node, leases).await };
         let answer = self.renew_all(node, presence).await.remove(0);
         let are_due =
@@ -110,12 +110,12 @@ impl Leases for Engine {
         if are_due && answer == Ok(true) { self.renew_all(node, leases).await } else { vec![answer; leases.len()] }
     }
 
-    async fn release(&self, node: usize, lease: Lease) -> Answer {
-        Ok(self.0[node].release(&lease).await.map_err(failed)? == Release::Released)
+    async fn release(&self, node: usize, lease: Tenure) -> Answer {
+        Ok(self.0[node].release(&lease).await.map_err(failed)? == ReleaseAnswer::Released)
     }
 
     async fn list(&self) -> Result<Vec<LeaseView>, Failed> {
-        self.0[0].list_by_quorum(&Class::seat()).await.map_err(failed)
+        self.0[0].list_by_quorum(&KeyClass::seat()).await.map_err(failed)
     }
 
     fn holdings(listing: Vec<LeaseView>) -> Vec<Holding> {
@@ -132,12 +132,16 @@ pub(super) struct EngineRecords {
     spec: BucketSpec,
     writer: NatsBucket,
     /// The readers' connection.
-    store: Nats,
+    store: NatsStore,
     reader: NatsBucket,
 }
 
 impl EngineRecords {
-    pub(super) async fn open(spec: BucketSpec, writer: &Nats, store: &Nats) -> Result<EngineRecords, Unavailable> {
+    pub(super) async fn open(
+        spec: BucketSpec,
+        writer: &NatsStore,
+        store: &NatsStore,
+    ) -> Result<EngineRecords, Unavailable> {
         let writer = writer.open(&spec).await?;
         let reader = store.open(&spec).await?;
         Ok(EngineRecords { spec, writer, store: store.clone(), reader })
@@ -152,9 +156,9 @@ impl Records for EngineRecords {
 
     async fn write(&self, record: usize, value: Vec<u8>) -> Result<(), Failed> {
         let key = Key::parse(&format!("{RECORDS}{record}")).map_err(failed)?;
-        match self.writer.put(&key, Write::Value(value.into()), Expect::Any).await.map_err(failed)? {
-            Put::Stored(_) => Ok(()),
-            Put::Conflict(_) => Err("a write without a condition had a conflict".to_owned()),
+        match self.writer.put(&key, WriteContent::Value(value.into()), ExpectedRevision::Any).await.map_err(failed)? {
+            PutAnswer::Stored(_) => Ok(()),
+            PutAnswer::Conflict(_) => Err("a write without a condition had a conflict".to_owned()),
         }
     }
 
@@ -163,12 +167,12 @@ impl Records for EngineRecords {
     }
 
     async fn list(reader: &NatsBucket) -> Result<Listing, Failed> {
-        let class = Filter::below(&Key::parse(RECORDS.trim_end_matches('.')).map_err(failed)?);
+        let class = KeyFilter::below(&Key::parse(RECORDS.trim_end_matches('.')).map_err(failed)?);
         Box::pin(reader.list(&class, &ReadConsistency::Leader, reader.env().now() + LIST_WITHIN)).await.map_err(failed)
     }
 
     fn entries(listing: &Listing) -> impl Iterator<Item = (&[u8], &[u8])> {
-        listing.entries.iter().map(|(key, Version { value, .. })| {
+        listing.entries.iter().map(|(key, KeyVersion { value, .. })| {
             (key.as_str().trim_start_matches(RECORDS).as_bytes(), value.as_deref().unwrap_or_default())
         })
     }

@@ -4,7 +4,7 @@
 //! Each answer carries the counters after its charge, so the place of every counted charge is known. No two charges may share a
 //! place, and each verdict must match its place.
 
-use engine::slots::budgets::{Caps, Charge, ChargeError, Gate};
+use engine::slots::budgets::{Caps, ChargeDecision, ChargeError, ChargeOutcome};
 
 use coordproto::answer::Landing;
 use coordproto::tally::{Ceilings, Usage};
@@ -65,16 +65,16 @@ impl Account {
     }
 
     /// Records the answer to a charge on a seat.
-    pub fn told(&mut self, seat: usize, tokens: u64, answer: &Result<Charge, ChargeError>) {
+    pub fn told(&mut self, seat: usize, tokens: u64, answer: &Result<ChargeOutcome, ChargeError>) {
         let org = &mut self.org;
         let own = &mut self.seats[seat];
         let caps = &self.caps[seat];
         match answer {
-            Ok(Charge { gate, counters }) => {
+            Ok(ChargeOutcome { gate, counters }) => {
                 org.count(&counters.org, tokens);
                 own.count(&counters.seat, tokens);
                 let fits = has_room(&caps.org, &counters.org) && has_room(&caps.seat, &counters.seat);
-                let admitted = *gate == Gate::Admitted;
+                let admitted = *gate == ChargeDecision::Admitted;
                 self.misjudged += u64::from(admitted != fits);
                 if admitted {
                     org.admitted += tokens;
@@ -125,24 +125,24 @@ fn is_a_sum(of: &[u64], sum: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use coordproto::answer::{Cause, Unknown};
-    use coordproto::record::budget::Scope;
-    use coordproto::tally::{Refusal, Used};
+    use coordproto::record::budget::BudgetScope;
+    use coordproto::tally::{CeilingRefusal, WindowUsage};
     use coordproto::window::{ByPeriod, Windows, Zone};
-    use engine::slots::budgets::{Counters, Refused};
+    use engine::slots::budgets::{Refused, ScopeUsage};
 
     use super::*;
 
     fn usage(spent: u64) -> Usage {
         let zone = Zone::parse("timezone", "UTC").unwrap();
         let windows = Windows::at("2026-09-23T12:00:00Z".parse().unwrap(), &zone).unwrap();
-        ByPeriod::from_fn(|period| Used { window: windows[period], spent, reserved: 0, refused_at: None })
+        ByPeriod::from_fn(|period| WindowUsage { window: windows[period], spent, reserved: 0, refused_at: None })
     }
 
-    fn answered(org: u64, own: u64, admitted: bool) -> Result<Charge, ChargeError> {
-        let counters = Counters { org: usage(org), seat: usage(own) };
-        let refusal = Refusal { window: counters.org.day.window, used: org, limit: 1.try_into().unwrap() };
-        let refused = Gate::Refused(Refused { scope: Scope::Org, refusal });
-        Ok(Charge { gate: if admitted { Gate::Admitted } else { refused }, counters })
+    fn answered(org: u64, own: u64, admitted: bool) -> Result<ChargeOutcome, ChargeError> {
+        let counters = ScopeUsage { org: usage(org), seat: usage(own) };
+        let refusal = CeilingRefusal { window: counters.org.day.window, used: org, limit: 1.try_into().unwrap() };
+        let refused = ChargeDecision::Refused(Refused { scope: BudgetScope::Org, refusal });
+        Ok(ChargeOutcome { gate: if admitted { ChargeDecision::Admitted } else { refused }, counters })
     }
 
     fn unknown(landing: Landing) -> Unknown {
@@ -152,13 +152,13 @@ mod tests {
         }
     }
 
-    fn uncounted(org: u64, tokens: u64, landing: Landing) -> Result<Charge, ChargeError> {
+    fn uncounted(org: u64, tokens: u64, landing: Landing) -> Result<ChargeOutcome, ChargeError> {
         let (seat, unknown) = ("a".into(), unknown(landing));
         Err(ChargeError::SeatUncounted { seat, tokens, org: Box::new(usage(org)), unknown })
     }
 
     /// Two seats with 60 tokens each, of a company with 100.
-    fn account(told: &[(usize, u64, Result<Charge, ChargeError>)]) -> Account {
+    fn account(told: &[(usize, u64, Result<ChargeOutcome, ChargeError>)]) -> Account {
         let day = |tokens| Ceilings::parse([("day", tokens)]).unwrap();
         let mut account = Account::new(vec![Caps { org: day(100), seat: day(60) }; 2]);
         told.iter().for_each(|(seat, tokens, answer)| account.told(*seat, *tokens, answer));

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 use coordproto::answer::{BadArgument, Error, Unknown};
-use coordproto::record::budget::{BudgetRecord, Scope};
+use coordproto::record::budget::{BudgetRecord, BudgetScope};
 use coordproto::slot::BUDGETS;
-use coordproto::tally::{self, Ceilings, Charged, Verdict};
+use coordproto::tally::{self, Ceilings, ChargeResult, ChargeVerdict};
 use coordproto::window::Windows;
-use engine::slots::Settings;
-use engine::slots::budgets::{Budgets, Caps, Charge, ChargeError, Counters, Gate, Refused};
-use engine::store::counting::{Calls, Counting};
-use engine::store::modify::{Begin, Step, modify};
-use engine::store::{Bucket, OpenError, Store, Write};
+use engine::slots::BucketSettings;
+use engine::slots::budgets::{Budgets, Caps, ChargeDecision, ChargeError, ChargeOutcome, Refused, ScopeUsage};
+use engine::store::counting::{CountingStore, RequestCounts};
+use engine::store::modify::{FirstRequest, ModifyStep, modify};
+use engine::store::{Bucket, OpenError, Store, WriteContent};
 use jiff::Timestamp;
 
 use super::Way;
@@ -19,9 +19,9 @@ use super::Way;
 #[derive(Clone)]
 pub(super) struct Client<S: Store> {
     way: Way,
-    counting: Counting<S>,
-    budgets: Budgets<Counting<S>>,
-    bucket: Counting<S::Bucket>,
+    counting: CountingStore<S>,
+    budgets: Budgets<CountingStore<S>>,
+    bucket: CountingStore<S::Bucket>,
 }
 
 /// The windows to charge, and the time at which to judge.
@@ -32,8 +32,8 @@ pub(super) struct Day {
 }
 
 impl<S: Store> Client<S> {
-    pub(super) async fn open(store: S, settings: &Settings, way: Way) -> Result<Client<S>, OpenError> {
-        let counting = Counting::new(store);
+    pub(super) async fn open(store: S, settings: &BucketSettings, way: Way) -> Result<Client<S>, OpenError> {
+        let counting = CountingStore::new(store);
         let budgets = match way {
             Way::Uncombined => Budgets::open_uncombined(&counting, settings).await?,
             Way::Combined | Way::Plain => Budgets::open(&counting, settings).await?,
@@ -42,7 +42,13 @@ impl<S: Store> Client<S> {
         Ok(Client { way, counting, budgets, bucket })
     }
 
-    pub(super) async fn charge(&self, seat: &str, tokens: u64, day: &Day, caps: &Caps) -> Result<Charge, ChargeError> {
+    pub(super) async fn charge(
+        &self,
+        seat: &str,
+        tokens: u64,
+        day: &Day,
+        caps: &Caps,
+    ) -> Result<ChargeOutcome, ChargeError> {
         match self.way {
             Way::Combined | Way::Uncombined => self.budgets.charge(seat, tokens, &day.windows, caps, day.now).await,
             Way::Plain => plain(&self.bucket, seat, tokens, day, caps).await,
@@ -50,7 +56,7 @@ impl<S: Store> Client<S> {
     }
 
     /// Reads the counters as of now or later. A deposed leader's stale answer is not accepted.
-    pub(super) async fn used(&self, seats: &[String], day: &Day) -> Result<Vec<Counters>, Error> {
+    pub(super) async fn used(&self, seats: &[String], day: &Day) -> Result<Vec<ScopeUsage>, Error> {
         // After this barrier, the client recognizes answers older than its own acknowledged writes as stale.
         self.bucket.barrier(self.bucket.deadline()).await?;
         let mut counters = Vec::with_capacity(seats.len());
@@ -61,14 +67,20 @@ impl<S: Store> Client<S> {
     }
 
     /// The requests to the bucket since the last call.
-    pub(super) fn calls(&self) -> Calls {
+    pub(super) fn calls(&self) -> RequestCounts {
         self.counting.take()
     }
 }
 
 /// A charge as a simple client writes it: read, add, compare-and-set, and wait after a conflict.
-async fn plain<B: Bucket>(bucket: &B, seat: &str, tokens: u64, day: &Day, caps: &Caps) -> Result<Charge, ChargeError> {
-    let scopes = [Scope::Org, Scope::Seat(seat.into())];
+async fn plain<B: Bucket>(
+    bucket: &B,
+    seat: &str,
+    tokens: u64,
+    day: &Day,
+    caps: &Caps,
+) -> Result<ChargeOutcome, ChargeError> {
+    let scopes = [BudgetScope::Org, BudgetScope::Seat(seat.into())];
     let [company, own] = &scopes;
     let org = count(bucket, company, tokens, day, &caps.org).await?;
     let uncounted = |unknown: Unknown| {
@@ -82,28 +94,28 @@ async fn plain<B: Bucket>(bucket: &B, seat: &str, tokens: u64, day: &Day, caps: 
         Err(Error::BadArgument(error)) => return Err(error.into()),
     };
     let refused = scopes.into_iter().zip([org.verdict, own.verdict]).find_map(|(scope, verdict)| match verdict {
-        Verdict::Refused(refusal) => Some(Refused { scope, refusal }),
-        Verdict::Admitted | Verdict::Unjudged => None,
+        ChargeVerdict::Refused(refusal) => Some(Refused { scope, refusal }),
+        ChargeVerdict::Admitted | ChargeVerdict::Unjudged => None,
     });
-    let gate = refused.map_or(Gate::Admitted, Gate::Refused);
-    Ok(Charge { gate, counters: Counters { org: org.usage, seat: own.usage } })
+    let gate = refused.map_or(ChargeDecision::Admitted, ChargeDecision::Refused);
+    Ok(ChargeOutcome { gate, counters: ScopeUsage { org: org.usage, seat: own.usage } })
 }
 
 async fn count<B: Bucket>(
     bucket: &B,
-    scope: &Scope,
+    scope: &BudgetScope,
     tokens: u64,
     day: &Day,
     ceilings: &Ceilings,
-) -> Result<Charged, Error> {
+) -> Result<ChargeResult, Error> {
     let key = scope.key().map_err(|error: BadArgument| Error::from(error))?;
     let add = |value: Option<&Bytes>| {
         let record = value.map(|value| BudgetRecord::decode(value)).transpose()?;
         let (written, charged) = tally::charge(record.as_ref(), &day.windows, ceilings, tokens, day.now);
         Ok(match written {
-            Some(written) => Step::Put(Write::Value(written.encode()), charged),
-            None => Step::Keep(charged),
+            Some(written) => ModifyStep::Put(WriteContent::Value(written.encode()), charged),
+            None => ModifyStep::Keep(charged),
         })
     };
-    modify(bucket, &key, Begin::Reading, ("charge", &scope.to_string()), add).await
+    modify(bucket, &key, FirstRequest::Reading, ("charge", &scope.to_string()), add).await
 }

@@ -18,13 +18,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use coordproto::slot::Retention;
+use coordproto::slot::RetentionSettings;
 use coordproto::tally::Ceilings;
 use coordproto::window::{Windows, Zone};
-use engine::slots::Settings;
-use engine::slots::budgets::{Caps, Charge, ChargeError, Gate};
-use engine::store::counting::Calls;
-use engine::store::nats::Nats;
+use engine::slots::BucketSettings;
+use engine::slots::budgets::{Caps, ChargeDecision, ChargeError, ChargeOutcome};
+use engine::store::counting::RequestCounts;
+use engine::store::nats::NatsStore;
 use engine::store::{OpenError, Store};
 use engine::tasks;
 use futures_util::future::join_all;
@@ -188,9 +188,9 @@ struct Turn {
 }
 
 impl Charging {
-    fn settings(&self, way: Way) -> Settings {
+    fn settings(&self, way: Way) -> BucketSettings {
         let prefix = format!("{}_{}", self.run.prefix, way.name());
-        Settings { prefix, replicas: self.run.replicas, retention: Retention::default() }
+        BucketSettings { prefix, replicas: self.run.replicas, retention: RetentionSettings::default() }
     }
 
     /// A node's client for each method.
@@ -318,7 +318,7 @@ impl Charging {
         }
         let told = join_all(charges.into_iter().map(tasks::Task::join)).await;
         let took = self.run.env.now().since(first);
-        let calls: Vec<Calls> = clients.iter().map(Client::calls).collect();
+        let calls: Vec<RequestCounts> = clients.iter().map(Client::calls).collect();
         // One request may serve several charges, so each charge gets an equal share. The shares add up to the total.
         let all = calls.iter().map(|calls| calls.total()).sum::<u64>();
         let count = told.len() as u64;
@@ -340,9 +340,9 @@ impl Charging {
     }
 }
 
-fn outcome(answer: &Result<Charge, ChargeError>) -> Outcome {
+fn outcome(answer: &Result<ChargeOutcome, ChargeError>) -> Outcome {
     match answer {
-        Ok(Charge { gate: Gate::Admitted, .. }) => Outcome::Ok,
+        Ok(ChargeOutcome { gate: ChargeDecision::Admitted, .. }) => Outcome::Ok,
         Ok(_) => Outcome::Refused,
         Err(ChargeError::Unknown(_) | ChargeError::SeatUncounted { .. }) => Outcome::Unknown,
         // A bug in the load generator.
@@ -385,7 +385,7 @@ impl Scenario for Charging {
         Charging { run, args, tally: Tally::default() }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let open = async |_, store| Ok(self.connect(store).await?);
         self.load(target.connect(Charging::clients(&self.args), first, open).await?).await;
         Ok(())

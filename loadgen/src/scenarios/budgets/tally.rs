@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::Cause;
-use engine::slots::budgets::{Charge, ChargeError, Gate};
+use engine::slots::budgets::{ChargeDecision, ChargeError, ChargeOutcome};
 use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
@@ -51,10 +51,10 @@ impl Charges {
         self.admitted + self.refused
     }
 
-    pub(super) fn told(&mut self, answer: &Result<Charge, ChargeError>, took: Duration) {
+    pub(super) fn told(&mut self, answer: &Result<ChargeOutcome, ChargeError>, took: Duration) {
         match answer {
-            Ok(Charge { gate, .. }) => {
-                let counter = if *gate == Gate::Admitted { &mut self.admitted } else { &mut self.refused };
+            Ok(ChargeOutcome { gate, .. }) => {
+                let counter = if *gate == ChargeDecision::Admitted { &mut self.admitted } else { &mut self.refused };
                 *counter += 1;
                 self.waits.record(took);
             }

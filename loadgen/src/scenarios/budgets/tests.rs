@@ -2,8 +2,8 @@
 
 use engine::env::Env;
 use engine::slots::budgets::Budgets;
-use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultRates, FaultyStore};
+use engine::store::memory::MemoryStore;
 
 use super::*;
 use crate::cli::tests::{parse, senseless};
@@ -18,8 +18,8 @@ const MS: Duration = Duration::from_millis(1);
 const SMALL: &str = "--chargers 8,40 --nodes 4 --plain --rounds 50";
 
 /// A store where every request takes one millisecond.
-fn store(env: &Env) -> Faulty<Memory> {
-    Faulty::new(Memory::new(env.clone()), env.clone(), |_: &Call<'_>| Fault::Delay(MS))
+fn store(env: &Env) -> FaultyStore<MemoryStore> {
+    FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_: &BucketCall<'_>| Fault::Delay(MS))
 }
 
 async fn run<St: Store>(
@@ -114,7 +114,7 @@ async fn what_is_unknown_is_no_anomaly() {
             stale: 0,
             wait: Duration::from_millis(30),
         };
-        let store = Faulty::seeded(Memory::new(env.clone()), env.clone(), odds);
+        let store = FaultyStore::seeded(MemoryStore::new(env.clone()), env.clone(), odds);
         let args = ("--chargers 12 --nodes 4 --plain --rounds 20", 60);
         let (charging, ran) = run(&env, args, store, std::future::pending()).await;
         assert_eq!((ran, *charging.run.found.lock()), (WHOLE, Anomalies::default()), "seed {seed}");
@@ -131,7 +131,8 @@ async fn a_charge_too_many_fails_the_run() {
         let store = store(&env);
         let stranger = async {
             env.sleep(S).await;
-            let settings = Settings { prefix: "t_combined".into(), replicas: 1, retention: Retention::default() };
+            let settings =
+                BucketSettings { prefix: "t_combined".into(), replicas: 1, retention: RetentionSettings::default() };
             let budgets = Budgets::open(&store, &settings).await.unwrap();
             let windows = Windows::at(FIRST_DAY.parse().unwrap(), &Zone::parse("timezone", "UTC").unwrap()).unwrap();
             match seat {
@@ -172,11 +173,11 @@ async fn the_time_is_shared_by_the_numbers_of_chargers() {
 #[tokio::test(start_paused = true)]
 async fn a_way_that_is_never_answered_fails_the_run() {
     let env = Env::seeded(42);
-    let silent = |call: &Call<'_>| match call.verb {
-        Verb::Put if call.about != coordproto::key::Key::barrier().as_str() => Fault::DropRequest,
+    let silent = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Put if call.about != coordproto::key::Key::barrier().as_str() => Fault::DropRequest,
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), silent);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), silent);
     let args = ("--chargers 8 --nodes 4 --combine off --plain --rounds 2", 60);
     let (charging, ran) = run(&env, args, store, std::future::pending()).await;
     assert_eq!(ran, WHOLE);
@@ -189,7 +190,8 @@ async fn a_way_that_is_never_answered_fails_the_run() {
 #[ignore = "slow: 20,000 contended charges take over a minute"]
 async fn charges_at_a_rate_start_when_due_and_are_all_counted() {
     let env = Env::seeded(42);
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_: &Call<'_>| Fault::Delay(MS * 20));
+    let store =
+        FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_: &BucketCall<'_>| Fault::Delay(MS * 20));
     let args = ("--nodes 10 --combine on --plain --rate 500/s", 40);
     let (charging, ran) = run(&env, args, store, std::future::pending()).await;
     assert_eq!((ran, *charging.run.found.lock()), (WHOLE, Anomalies::default()));

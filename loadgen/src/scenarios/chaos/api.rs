@@ -5,14 +5,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordproto::fault::Fault;
-use crewlet::api::budgets::BudgetView;
-use crewlet::api::node::{Health, MayStop};
-use crewlet::api::seats::SeatLog;
 use crewlet::client::Client;
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
+use nodeproto::api::budgets::BudgetView;
+use nodeproto::api::node::{Health, MayStop};
+use nodeproto::api::seats::SeatLog;
+use nodeproto::fault::Fault;
 use serde_json::Value;
 
 use super::busy;

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use coordproto::slot::{FOLLOWS, LEDGER_RETENTION, REBASES, SANDBOX_RUNS};
-use crewlet::api::messages::Message;
 use crewlet::client::Client;
 use engine::tasks;
 use futures_util::future::{join_all, try_join_all};
+use nodeproto::api::messages::Message;
 use serde_json::{Value, json};
 use testbed::provider::{Count, Model, Reply, Request};
 

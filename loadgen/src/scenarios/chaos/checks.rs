@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use coordproto::fault::Kind as Named;
 use engine::env::Instant;
+use nodeproto::fault::Kind as Named;
 
 use super::schedule::{Fault, Kind, MINUTE, Way};
 use super::timeline::Entry;

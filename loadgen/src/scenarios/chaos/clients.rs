@@ -4,12 +4,12 @@
 
 use std::time::Duration;
 
-use crewlet::api::budgets::ChargeBudget;
-use crewlet::api::leases::{AcquireLease, HeldLease};
 use crewlet::client::leases::Reply;
 use engine::env::Instant;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use nodeproto::api::budgets::ChargeBudget;
+use nodeproto::api::leases::{AcquireLease, HeldLease};
 
 use super::receipts::{CHARGE_TOKENS, Charge, Tenure};
 use super::trial::Trial;

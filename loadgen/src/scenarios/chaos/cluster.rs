@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use std::{fs, io};
 
-use coordproto::api::ages::Ages;
+use coordproto::jetstream::ages::BucketAges;
 use crewlet::client::Client;
 use engine::broker::Access;
 use engine::env::Instant;
@@ -96,7 +96,7 @@ impl Cluster {
             // A round takes time too.
             let interval = run.duration / (2 * rounds as u32);
             files.variables.push(("TESTBED_PATROL_MS", interval.as_millis().to_string().into()));
-            files.variables.push(("RUST_LOG", "info,engine::broker::patrol=debug".into()));
+            files.variables.push(("RUST_LOG", "info,crewlet_cluster::broker::patrol=debug".into()));
         }
         let mut disks = Vec::new();
         for place in (0..member_count).filter(|_| args.faults.contains(&Kind::PowerCut)) {
@@ -224,7 +224,7 @@ impl Cluster {
 
     /// Lets a node's next process bind the seats. The least seat TTL puts many renewals of seats into a run.
     pub(super) fn bind(&self, place: usize) -> io::Result<()> {
-        let seat_ttl = self.lease_ttl * Ages::FACTOR_MIN;
+        let seat_ttl = self.lease_ttl * BucketAges::FACTOR_MIN;
         self.files.lock().files[place]["coordination"]["seat_ttl_seconds"] = seat_ttl.as_secs().into();
         self.write_file(place)
     }

@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use clap::{Args, Command, FromArgMatches, ValueEnum};
 use engine::broker::Access;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde::Serialize;
@@ -261,7 +261,7 @@ impl Scenario for Chaos {
         }
     }
 
-    async fn work(&self, _: &Target, _: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, _: &Target, _: &NatsStore) -> Result<(), Unavailable> {
         self.work_alone().await
     }
 

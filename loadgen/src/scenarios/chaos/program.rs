@@ -73,7 +73,7 @@ impl Trial<'_> {
     }
 
     async fn connect(&self, access: Access) -> Result<Coordination, engine::Error> {
-        engine::connect_to(access).leases_only().lease_ttl(self.chaos.args.lease_ttl).await
+        engine::connect_to(access).lease_ttl(self.chaos.args.lease_ttl).await
     }
 
     /// Every second instance binds its shards.

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordproto::record::history::{EXCHANGES_MAX, Exchange};
 use engine::env::Instant;
+use nodeproto::record::history::{EXCHANGES_MAX, Exchange};
 
 use super::busy::Activity;
 use crate::nodes::account::{Check, handle};

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use coordproto::slot::SLOTS;
-use crewlet::api::leases::AcquireLease;
 use crewlet::client::leases::Reply;
 use futures_util::future::join;
+use nodeproto::api::leases::AcquireLease;
 use rustix::process::Signal;
 use testbed::disk::{Damage, Files, SlowDisk};
 use testbed::node::REQUEST_TIMEOUT;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use coordproto::record::outcome::Outcome;
 use engine::env::Instant;
 use futures_util::future::select_all;
 use jiff::Timestamp;
+use nodeproto::record::outcome::Outcome;
 use rustix::process::Signal;
 use serde_json::Value;
 use testbed::provider::{Pace, Provider};

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use std::{fs, io};
 
-use coordproto::record::outcome;
+use nodeproto::record::outcome;
 
 use super::alarms::{self, AFTERMATH, Cause};
 use super::busy;

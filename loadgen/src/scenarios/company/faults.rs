@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use engine::Coordination;
+use crewlet_state::fleet_store::FleetStore;
 use engine::env::Instant;
 use rustix::process::Signal;
 use testbed::Node;
@@ -25,7 +25,7 @@ impl Company {
     /// Kills, freezes and restarts nodes, and kills a broker.
     pub(super) async fn inject(
         &self,
-        fleet: &Coordination,
+        fleet: &FleetStore,
         nodes: &mut [Node],
         target: &Target,
     ) -> Result<(), Unavailable> {
@@ -77,7 +77,7 @@ impl Company {
     }
 
     /// Kills a node, and starts it again when the others hold its seats.
-    async fn kill(&self, fleet: &Coordination, node: &mut Node) -> io::Result<()> {
+    async fn kill(&self, fleet: &FleetStore, node: &mut Node) -> io::Result<()> {
         let env = &self.run.env;
         env.sleep(self.run.duration / 4).await;
         if let Some(owner) = self.settle(fleet).await.and_then(|mut owners| owners.remove(&node.name)) {
@@ -98,7 +98,7 @@ impl Company {
     }
 
     /// Waits until every node and seat is ready and the node runs a tool call. Records how the node's process will end.
-    async fn begin(&self, fleet: &Coordination, node: &Node, fault: &'static str, left: Left) -> io::Result<Instant> {
+    async fn begin(&self, fleet: &FleetStore, node: &Node, fault: &'static str, left: Left) -> io::Result<Instant> {
         let owner = self.settle(fleet).await.and_then(|mut owners| owners.remove(&node.name));
         let now = self.load.aim(fault, &[node.process()], PATIENCE).await?;
         if let Some(owner) = owner {
@@ -113,7 +113,7 @@ impl Company {
         self.load.account.lock().interruptions.push(interruption);
     }
 
-    async fn settle(&self, fleet: &Coordination) -> Option<BTreeMap<String, String>> {
+    async fn settle(&self, fleet: &FleetStore) -> Option<BTreeMap<String, String>> {
         let owners = self.settled(fleet, fleet.lease_ttl() * 2 + PATIENCE).await;
         if owners.is_none() {
             self.ends.lock().1.push("a node was missing, or a seat free, for too long".to_owned());

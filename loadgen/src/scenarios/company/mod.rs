@@ -16,18 +16,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use coordproto::presence::Presence;
-use coordproto::record::budget::Scope;
-use coordproto::record::outcome::Outcome as Ended;
+use coordproto::record::budget::BudgetScope;
 use coordproto::tally;
 use coordproto::window::{Windows, Zone};
 use crewlet::client::Client;
-use crewlet::seal::{Key, Keyring};
-use engine::Coordination;
-use engine::store::nats::Nats;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::seal::{Key, Keyring};
+use engine::store::nats::NatsStore;
 use futures_util::future::{join_all, select_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
+use nodeproto::presence::Presence;
+use nodeproto::record::outcome::Outcome as Ended;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -135,7 +135,7 @@ impl CompanyArgs {
 }
 
 /// Makes a key for the nodes, with which `fleet` then opens their records.
-fn seal(fleet: &Coordination) -> String {
+fn seal(fleet: &FleetStore) -> String {
     // Hexadecimal digits are Base64 too. The last character has two unused bits.
     let material = format!("{}{:.10}A=", load::secret(), load::secret());
     let key = Key { id: node::KEY_ID.to_owned(), material: material.clone().into() };
@@ -159,7 +159,7 @@ pub(crate) struct Company {
 
 impl Company {
     /// Lists the seats until dropped. The listing after an unknown one covers its time, too.
-    async fn watch(&self, fleet: &Coordination) -> Infallible {
+    async fn watch(&self, fleet: &FleetStore) -> Infallible {
         let env = &self.run.env;
         loop {
             let asked = env.now();
@@ -179,7 +179,7 @@ impl Company {
     }
 
     /// Waits until all nodes take seats and hold all of them. Returns the owner of each node's leases; `None` after `within`.
-    async fn settled(&self, fleet: &Coordination, within: Duration) -> Option<BTreeMap<String, String>> {
+    async fn settled(&self, fleet: &FleetStore, within: Duration) -> Option<BTreeMap<String, String>> {
         let env = &self.run.env;
         let by = env.now() + within;
         while env.now() < by {
@@ -203,7 +203,7 @@ impl Company {
     async fn load(
         &self,
         clients: &[Client],
-        fleet: &Coordination,
+        fleet: &FleetStore,
         nodes: &mut [Node],
         target: &Target,
     ) -> Result<(), Unavailable> {
@@ -253,7 +253,7 @@ impl Company {
     }
 
     /// What the records of the fleet say.
-    async fn records(&self, fleet: &Coordination) -> Result<Records, engine::Error> {
+    async fn records(&self, fleet: &FleetStore) -> Result<Records, engine::Error> {
         let numbers = |ids: &[&str]| -> BTreeSet<usize> {
             ids.iter().filter_map(|id| id.strip_prefix("delivery-")?.parse().ok()).collect()
         };
@@ -274,8 +274,8 @@ impl Company {
         let mut is_over = false;
         for (scope, used) in fleet.budgets().usage(&windows).await? {
             let seat = match &scope {
-                Scope::Org => None,
-                Scope::Seat(handle) => seat_number(handle),
+                BudgetScope::Org => None,
+                BudgetScope::Seat(handle) => seat_number(handle),
             };
             spent.insert(seat, used.month.spent);
             is_over |= used.month.window != month;
@@ -347,7 +347,7 @@ impl Scenario for Company {
         }
     }
 
-    async fn work(&self, target: &Target, _: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, _: &NatsStore) -> Result<(), Unavailable> {
         let args = &self.args;
         if target.members().is_none() {
             return Err(Unavailable::NotOurs);
@@ -356,7 +356,7 @@ impl Scenario for Company {
         let provider = self.load.provider(args.answers, args.faults).await?;
         // This connection creates the buckets.
         let fleet = engine::connect_to(target.access.clone()).node("loadgen").lease_ttl(args.lease_ttl);
-        let fleet = Box::pin(fleet.into_future()).await?;
+        let fleet = FleetStore::connect(fleet).await?;
         let mut dir = tempfile::tempdir()?;
         let calls = dir.path().join("calls");
         *self.load.calls.lock() = Calls::create(&calls)?;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use coordproto::key::Resource;
 use engine::env::Instant;
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Release};
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, ReleaseAnswer, Tenure};
 use engine::store::Store;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -41,7 +41,7 @@ struct Group {
     rivals: usize,
     undecided: AtomicUsize,
     unknown: AtomicUsize,
-    winner: Mutex<Option<Lease>>,
+    winner: Mutex<Option<Tenure>>,
 }
 
 impl ClaimRace {
@@ -100,8 +100,8 @@ impl ClaimRace {
             let group = self.group(wave, wanted);
             let request = LeaseRequest::new(group.seat.clone(), owner.as_str(), leases.lease_ttl());
             match attempt(&self.ctx, &leases, "claim", self.at(wave), &request).await {
-                Ok(Claim::Held(lease)) => *group.winner.lock() = Some(lease),
-                Ok(Claim::Refused(_)) => {}
+                Ok(LeaseClaim::Held(lease)) => *group.winner.lock() = Some(lease),
+                Ok(LeaseClaim::Refused(_)) => {}
                 Err(_) => drop(group.unknown.fetch_add(1, Ordering::Relaxed)),
             }
             if group.undecided.fetch_sub(1, Ordering::AcqRel) == 1 {
@@ -129,7 +129,7 @@ impl ClaimRace {
                 None => unknown > 0,
             };
             if !right {
-                let told = winner.as_ref().map(Lease::owner);
+                let told = winner.as_ref().map(Tenure::owner);
                 tracing::error!(%seat, ?holder, told, unknown, "winner_told_not_held");
                 run.found.lock().winners_told_not_held += 1;
             }
@@ -144,17 +144,18 @@ impl ClaimRace {
     }
 
     /// Releases the lease. Returns whether that was acknowledged.
-    async fn release<S: Store>(&self, leases: &Leases<S>, lease: &Lease) -> bool {
+    async fn release<S: Store>(&self, leases: &Leases<S>, lease: &Tenure) -> bool {
         let Context { run, model, .. } = &self.ctx;
         let now = run.env.now();
         model.releasing(lease, now);
-        let answer = run.ask("release", now, |release| *release == Release::Released, leases.release(lease)).await;
+        let answer =
+            run.ask("release", now, |release| *release == ReleaseAnswer::Released, leases.release(lease)).await;
         match &answer {
-            Ok(Release::Released) => model.released(lease),
-            Ok(Release::NotHeld) => model.lost(lease, run.env.now()),
+            Ok(ReleaseAnswer::Released) => model.released(lease),
+            Ok(ReleaseAnswer::NotHeld) => model.lost(lease, run.env.now()),
             // The lease expires at its deadline.
             Err(_) => {}
         }
-        answer == Ok(Release::Released)
+        answer == Ok(ReleaseAnswer::Released)
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use coordproto::key::Class;
+use coordproto::key::KeyClass;
 use engine::env::Instant;
 use engine::lease::Leases;
 use engine::store::{ReadConsistency, Store};
@@ -38,7 +38,7 @@ pub(super) async fn list<S: Store>(
     certified: &ReadConsistency,
     began: Instant,
 ) {
-    let Ok(views) = ctx.run.ask(op, due, |_| true, leases.list(&Class::node(), certified)).await else { return };
+    let Ok(views) = ctx.run.ask(op, due, |_| true, leases.list(&KeyClass::node(), certified)).await else { return };
     let live = ctx.model.live_throughout(began, ctx.run.env.now(), "node:");
     let listed: HashSet<_> = views.iter().map(|view| (view.resource.name(), &*view.owner, view.epoch)).collect();
     let missed = live.iter().filter(|(name, owner, epoch)| !listed.contains(&(&**name, &**owner, *epoch))).count();

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use clap::Args;
 use engine::lease::Leases;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use engine::store::{OpenError, Store};
 use engine::tasks;
 use parking_lot::Mutex;
@@ -180,7 +180,7 @@ impl Scenario for Fleet {
         Fleet { run, args, plan, model, seats_held, claims_settled }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let leases = target.connect(self.args.nodes, first, async |_, store| Ok(self.connect(store).await?)).await?;
         Box::pin(self.load(leases)).await;
         Ok(())

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine::env::Instant;
-use engine::lease::Lease;
+use engine::lease::Tenure;
 use parking_lot::Mutex;
 
 use crate::results::report::{Anomalies, Found};
@@ -34,10 +34,10 @@ pub(super) type Held = (Box<str>, Arc<str>, u64);
 
 #[derive(Default)]
 struct Account {
-    tenures: Vec<Tenure>,
+    tenures: Vec<ModelTenure>,
 }
 
-struct Tenure {
+struct ModelTenure {
     owner: Arc<str>,
     epoch: u64,
     granted: Instant,
@@ -50,18 +50,18 @@ struct Tenure {
     shared: bool,
 }
 
-impl Tenure {
-    fn is_of(&self, lease: &Lease) -> bool {
+impl ModelTenure {
+    fn is_of(&self, lease: &Tenure) -> bool {
         self.epoch == lease.epoch() && *self.owner == *lease.owner()
     }
 
-    fn overlaps(&self, other: &Tenure) -> bool {
+    fn overlaps(&self, other: &ModelTenure) -> bool {
         self.granted.max(other.granted) < self.until.min(other.until)
     }
 }
 
 impl Account {
-    fn of(&self, lease: &Lease) -> Option<usize> {
+    fn of(&self, lease: &Tenure) -> Option<usize> {
         self.tenures.iter().position(|tenure| tenure.is_of(lease))
     }
 
@@ -86,7 +86,7 @@ impl Model {
     }
 
     /// Records a granted claim, answered at `now`.
-    pub(super) fn granted(&self, lease: &Lease, now: Instant) {
+    pub(super) fn granted(&self, lease: &Tenure, now: Instant) {
         let mut resources = self.resources.lock();
         let anomalies = &mut *self.found.lock();
         let account = resources.entry(lease.resource().name().into()).or_default();
@@ -105,10 +105,11 @@ impl Model {
             None => {
                 // An answer with a lower epoch may only have arrived late. It is an anomaly when its request was sent after the
                 // higher epoch was granted.
-                let taken = |t: &Tenure| t.epoch == epoch || (t.epoch > epoch && t.granted < lease.confirmed());
+                let taken = |t: &ModelTenure| t.epoch == epoch || (t.epoch > epoch && t.granted < lease.confirmed());
                 anomalies.epochs_reused += u64::from(account.tenures.iter().any(taken));
                 let owner = lease.owner().into();
-                let fresh = Tenure { owner, epoch, granted: now, until, stopped: false, over: false, shared: false };
+                let fresh =
+                    ModelTenure { owner, epoch, granted: now, until, stopped: false, over: false, shared: false };
                 let last = account.tenures.iter().map(|tenure| tenure.epoch).max();
                 account.tenures.retain(|tenure| tenure.until + KEPT > now || Some(tenure.epoch) == last);
                 account.tenures.push(fresh);
@@ -119,7 +120,7 @@ impl Model {
     }
 
     /// Records a successful renewal.
-    pub(super) fn extended(&self, lease: &Lease) {
+    pub(super) fn extended(&self, lease: &Tenure) {
         self.tell(lease, |own, _| {
             if !own.stopped {
                 own.until = own.until.max(lease.good_until());
@@ -128,7 +129,7 @@ impl Model {
     }
 
     /// Records that a renewal or release, answered at `now`, found the lease lost.
-    pub(super) fn lost(&self, lease: &Lease, now: Instant) {
+    pub(super) fn lost(&self, lease: &Tenure, now: Instant) {
         self.tell(lease, |own, anomalies| {
             // By the holder's own bound, the lease was still valid.
             anomalies.live_leases_lost += u64::from(now < lease.good_until());
@@ -139,16 +140,16 @@ impl Model {
     }
 
     /// Records that the holder stops using a lease. Call this before sending the release.
-    pub(super) fn releasing(&self, lease: &Lease, now: Instant) {
+    pub(super) fn releasing(&self, lease: &Tenure, now: Instant) {
         self.tell(lease, |own, _| (own.until, own.stopped) = (own.until.min(now), true));
     }
 
     /// Records a successful release.
-    pub(super) fn released(&self, lease: &Lease) {
+    pub(super) fn released(&self, lease: &Tenure) {
         self.tell(lease, |own, _| own.over = true);
     }
 
-    fn tell(&self, lease: &Lease, tell: impl FnOnce(&mut Tenure, &mut Anomalies)) {
+    fn tell(&self, lease: &Tenure, tell: impl FnOnce(&mut ModelTenure, &mut Anomalies)) {
         let mut resources = self.resources.lock();
         let anomalies = &mut *self.found.lock();
         let Some(account) = resources.get_mut(lease.resource().name()) else { return };

@@ -1,4 +1,4 @@
-//! A node of the fleet. It claims its presence and its seats, and the engine's [`Keeper`] renews them, as in production. When the
+//! A node of the fleet. It claims its presence and its seats, and the engine's [`LeaseKeeper`] renews them, as in production. When the
 //! presence is renewed, the node lists the nodes.
 //!
 //! A listing runs beside the renewals, so that a slow one delays none. A node makes one listing at a time. A listing that is due
@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::key::Resource;
-use coordproto::presence::Presence;
-use engine::coordination::keeper::{Burst, Due, Keeper, Renewed};
+use engine::coordination::keeper::{BurstRenewal, DueRenewal, LeaseKeeper, RenewalBurst};
 use engine::env::Instant;
-use engine::lease::{Claim, Lease, LeaseRequest, Leases, Refusal, Renew};
+use engine::lease::{LeaseClaim, LeaseRequest, Leases, Refusal, RenewAnswer, Tenure};
 use engine::store::{ReadConsistency, Store};
 use futures_util::future::ready;
 use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use nodeproto::presence::Presence;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, mpsc};
 
@@ -55,7 +55,7 @@ impl<S: Store> Node<S> {
     /// Holds its leases until the run is over. Drops `up` when it first holds all of them.
     pub(super) async fn run(self, up: mpsc::Sender<()>) {
         let (observer, mut bursts) = mpsc::unbounded_channel();
-        let keeper = Keeper::start(self.ctx.run.env.clone(), self.leases.clone(), self.first_beat, Some(observer));
+        let keeper = LeaseKeeper::start(self.ctx.run.env.clone(), self.leases.clone(), self.first_beat, Some(observer));
         let mut holding = Box::pin(async {
             self.hold(&keeper, up).await;
             // The seats stay for the final listing.
@@ -78,7 +78,7 @@ impl<S: Store> Node<S> {
     }
 
     /// Claims the presence and the seats, and again after a loss, until the run is over.
-    async fn hold(&self, keeper: &Keeper<S>, up: mpsc::Sender<()>) {
+    async fn hold(&self, keeper: &LeaseKeeper<S>, up: mpsc::Sender<()>) {
         let run = &self.ctx.run;
         let mut up = Some(up);
         loop {
@@ -98,7 +98,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    async fn claim_missing(&self, keeper: &Keeper<S>, resource: &Resource) {
+    async fn claim_missing(&self, keeper: &LeaseKeeper<S>, resource: &Resource) {
         if self.held.lock().contains_key(resource) {
             return;
         }
@@ -114,7 +114,7 @@ impl<S: Store> Node<S> {
     }
 
     /// The name of a renewal in the report.
-    fn op(&self, lease: &Lease, is_retry: bool) -> &'static str {
+    fn op(&self, lease: &Tenure, is_retry: bool) -> &'static str {
         match is_retry {
             true => "renew_retry",
             false if *lease.resource() == self.presence => "presence",
@@ -130,10 +130,10 @@ impl<S: Store> Node<S> {
     }
 
     /// Records a burst, and tells the model. Lists the nodes if the burst renewed the presence.
-    async fn record(&self, Burst { renewals, sent, results }: Burst) {
+    async fn record(&self, RenewalBurst { renewals, sent, results }: RenewalBurst) {
         let Context { run, model, .. } = &self.ctx;
         let in_run = |at: Instant| run.end().is_none_or(|end| at < end);
-        let start = |due: &Due| {
+        let start = |due: &DueRenewal| {
             in_run(due.at).then(|| run.recorder.op(self.op(&due.lease, due.is_retry)).arrival(due.at).start(sent))
         };
         let started: Vec<_> = renewals.iter().map(start).collect();
@@ -143,8 +143,9 @@ impl<S: Store> Node<S> {
             return;
         };
         let mut presence = None;
-        for ((due, started), Renewed { renewal, requests, next }) in renewals.into_iter().zip(started).zip(results) {
-            let outcome = Outcome::of(&renewal.answer, |renew| *renew == Renew::Extended);
+        for ((due, started), BurstRenewal { renewal, requests, next }) in renewals.into_iter().zip(started).zip(results)
+        {
+            let outcome = Outcome::of(&renewal.answer, |renew| *renew == RenewAnswer::Extended);
             if outcome == Outcome::Ok {
                 model.extended(&due.lease);
             } else if outcome == Outcome::Refused {
@@ -176,7 +177,7 @@ impl<S: Store> Node<S> {
         }
     }
 
-    async fn list_nodes(&self, presence: &Lease) {
+    async fn list_nodes(&self, presence: &Tenure) {
         let op = "membership/quorum";
         let now = self.ctx.run.env.now();
         let barrier = self.leases.barrier(presence);
@@ -187,10 +188,10 @@ impl<S: Store> Node<S> {
 }
 
 /// Claims a lease of this node's own, due now.
-async fn claim<S: Store>(ctx: &Context, leases: &Leases<S>, request: &LeaseRequest) -> Option<Lease> {
+async fn claim<S: Store>(ctx: &Context, leases: &Leases<S>, request: &LeaseRequest) -> Option<Tenure> {
     match attempt(ctx, leases, "sweep", ctx.run.env.now(), request).await {
-        Ok(Claim::Held(lease)) => Some(lease),
-        Ok(Claim::Refused(refusal)) => {
+        Ok(LeaseClaim::Held(lease)) => Some(lease),
+        Ok(LeaseClaim::Refused(refusal)) => {
             tracing::debug!(resource = %request.resource, %refusal, "claim_refused");
             None
         }
@@ -205,12 +206,12 @@ pub(crate) async fn attempt<S: Store>(
     op: &str,
     due: Instant,
     request: &LeaseRequest,
-) -> Result<Claim, Error> {
-    let answer = ctx.run.ask(op, due, |claim| matches!(claim, Claim::Held(_)), leases.claim(request)).await;
+) -> Result<LeaseClaim, Error> {
+    let answer = ctx.run.ask(op, due, |claim| matches!(claim, LeaseClaim::Held(_)), leases.claim(request)).await;
     match &answer {
-        Ok(Claim::Held(lease)) => ctx.model.granted(lease, ctx.run.env.now()),
+        Ok(LeaseClaim::Held(lease)) => ctx.model.granted(lease, ctx.run.env.now()),
         // A refusal in the claimer's own name means that a winner was told that it lost.
-        Ok(Claim::Refused(Refusal::Held { by, .. })) if **by == *request.owner => {
+        Ok(LeaseClaim::Refused(Refusal::Held { by, .. })) if **by == *request.owner => {
             ctx.run.found.lock().winners_told_not_held += 1;
         }
         _ => {}

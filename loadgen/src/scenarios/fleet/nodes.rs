@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use coordproto::key::{Class, Resource};
+use coordproto::key::{KeyClass, Resource};
 use engine::env::Instant;
 use engine::lease::Leases;
 use engine::store::{ReadConsistency, Store};
@@ -172,7 +172,7 @@ impl Context {
         if run.is_interrupted() {
             return None;
         }
-        let list = async || leases.list(&Class::seat(), &ReadConsistency::Leader).await;
+        let list = async || leases.list(&KeyClass::seat(), &ReadConsistency::Leader).await;
         let views = run.final_read(FINAL_LISTING, list).await?;
         let now = run.env.now();
         let listed: HashSet<&str> = views.iter().map(|view| view.resource.name()).collect();

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use coordproto::answer::Error;
 use coordproto::key::Key;
-use coordproto::listing::{Index, Version};
+use coordproto::listing::{KeyIndex, KeyVersion};
 use engine::env::{Env, Instant};
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::store::{Bucket, Condition, Last, Sent, Write};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
+use engine::store::{Bucket, NewestVersion, SendReply, WriteCondition, WriteContent};
 use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
 
@@ -51,9 +51,9 @@ fn found(fleet: &Fleet) -> (Anomalies, Option<usize>) {
     (*fleet.run.found.lock(), *fleet.seats_held.lock())
 }
 
-async fn whole<St: Store>(store: impl FnOnce(Memory, Env) -> St) -> (Fleet, Ended) {
+async fn whole<St: Store>(store: impl FnOnce(MemoryStore, Env) -> St) -> (Fleet, Ended) {
     let env = Env::seeded(42);
-    let store = store(Memory::new(env.clone()), env.clone());
+    let store = store(MemoryStore::new(env.clone()), env.clone());
     run(&env, store, std::future::pending()).await
 }
 
@@ -137,11 +137,11 @@ async fn an_interrupted_run_accounts_for_what_was_due_and_for_nothing_else() {
     let env = Env::seeded(42);
     let start = env.now();
     // Waves begin at 35, 39 and 43 s. A claimer that is held up at the first misses the others.
-    let slow = |call: &Call<'_>| match call.verb {
-        Verb::Put if call.bucket.ends_with("leases") && call.about.contains("contest") => Fault::Delay(S * 12),
+    let slow = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Put if call.bucket.ends_with("leases") && call.about.contains("contest") => Fault::Delay(S * 12),
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), slow);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), slow);
     let (fleet, ran) = run(&env, store, env.sleep_until(start + S * 45)).await;
     assert!(ran.interrupted && ran.measured && fleet.seats_held.lock().is_none(), "{ran:?}");
     let (claims, _) = counts(&fleet, "claim");
@@ -161,8 +161,8 @@ async fn a_steady_fleet_makes_no_new_seats() {
     let args = FleetArgs { claimers: 8, claims: 8 * 600, steady: true, ..args() };
     let written: Arc<Mutex<HashSet<String>>> = Arc::default();
     let log = written.clone();
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call: &Call<'_>| {
-        if call.verb == Verb::Put && call.about.contains("contest") {
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call: &BucketCall<'_>| {
+        if call.verb == BucketVerb::Put && call.about.contains("contest") {
             log.lock().insert(format!("{} {}", call.bucket, call.about));
         }
         Fault::None
@@ -180,11 +180,11 @@ async fn a_steady_fleet_makes_no_new_seats() {
 async fn a_bring_up_is_interrupted_at_once_and_given_up_in_the_end() {
     let env = Env::seeded(42);
     let start = env.now();
-    let claims_lost = |call: &Call<'_>| match call.verb {
-        Verb::Put if call.bucket.ends_with("leases") && call.about.contains('.') => Fault::DropRequest,
+    let claims_lost = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Put if call.bucket.ends_with("leases") && call.about.contains('.') => Fault::DropRequest,
         _ => Fault::None,
     };
-    let store = || Faulty::new(Memory::new(env.clone()), env.clone(), claims_lost);
+    let store = || FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), claims_lost);
     let (fleet, ran) = run(&env, store(), env.sleep_until(start + S * 5)).await;
     assert_eq!(ran, Ended { interrupted: true, measured: false });
     assert!(env.now().since(start) < S * 7, "{:?}", env.now().since(start));
@@ -203,11 +203,11 @@ async fn an_outage_makes_unknowns_and_retries_but_no_anomaly() {
     let start = env.now();
     let clock = env.clone();
     // It takes with it the answers of one node's burst at 20 s, of its presence, and of two readings.
-    let outage = move |_: &Call<'_>| match clock.now().since(start).as_millis() {
+    let outage = move |_: &BucketCall<'_>| match clock.now().since(start).as_millis() {
         20_000..21_500 => Fault::DropReply,
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), outage);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), outage);
     let (fleet, _) = run(&env, store, std::future::pending()).await;
     assert_eq!(found(&fleet), (Anomalies::default(), Some(30)));
     let unknown = |name| counts(&fleet, name).0.of(Outcome::Unknown);
@@ -224,15 +224,17 @@ async fn unknown_burst_is_retried_as_one_burst_with_the_presence_last() {
     let (start, clock) = (env.now(), env.clone());
     let retried: Arc<Mutex<Vec<(u128, bool)>>> = Arc::default();
     let log = retried.clone();
-    let outage = move |call: &Call<'_>| match (clock.now().since(start).as_millis(), call.verb) {
-        (20_000..20_100, Verb::Put) => Fault::DropRequest,
-        (now @ 20_100..25_000, Verb::Put) if call.about.starts_with("seat.") || call.about.starts_with("node.") => {
+    let outage = move |call: &BucketCall<'_>| match (clock.now().since(start).as_millis(), call.verb) {
+        (20_000..20_100, BucketVerb::Put) => Fault::DropRequest,
+        (now @ 20_100..25_000, BucketVerb::Put)
+            if call.about.starts_with("seat.") || call.about.starts_with("node.") =>
+        {
             log.lock().push((now, call.about.starts_with("node.")));
             Fault::None
         }
         _ => Fault::None,
     };
-    run(&env, Faulty::new(Memory::new(env.clone()), env.clone(), outage), std::future::pending()).await;
+    run(&env, FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), outage), std::future::pending()).await;
     let retried = retried.lock();
     let at = retried[0].0;
     assert_eq!(*retried, [vec![(at, false); 10], vec![(at, true)]].concat());
@@ -246,17 +248,17 @@ async fn a_reading_that_hangs_holds_back_no_renewal() {
     let (start, clock) = (env.now(), env.clone());
     let renewed: Arc<Mutex<Vec<u128>>> = Arc::default();
     let log = renewed.clone();
-    let hanging = move |call: &Call<'_>| match (clock.now().since(start).as_millis(), call.verb) {
-        (_, Verb::Copy) if call.about.starts_with("node") => Fault::Delay(S * 60),
+    let hanging = move |call: &BucketCall<'_>| match (clock.now().since(start).as_millis(), call.verb) {
+        (_, BucketVerb::Copy) if call.about.starts_with("node") => Fault::Delay(S * 60),
         // The burst of the node that beats at 20 s, and not its presence.
-        (20_000..20_100, Verb::Put) if call.about.starts_with("seat.s") => Fault::DropRequest,
-        (now @ 20_100..35_000, Verb::Put) if call.about.starts_with("seat.s") => {
+        (20_000..20_100, BucketVerb::Put) if call.about.starts_with("seat.s") => Fault::DropRequest,
+        (now @ 20_100..35_000, BucketVerb::Put) if call.about.starts_with("seat.s") => {
             log.lock().push(now);
             Fault::None
         }
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), hanging);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), hanging);
     let (fleet, _) = run(&env, store, std::future::pending()).await;
     assert_eq!(found(&fleet), (Anomalies::default(), Some(30)));
     assert_eq!(counts(&fleet, "renew_retry").0, answered(10, 0));
@@ -274,14 +276,14 @@ async fn a_node_has_one_reading_at_a_time() {
     let (start, clock) = (env.now(), env.clone());
     let read: Arc<Mutex<Vec<Duration>>> = Arc::default();
     let log = read.clone();
-    let hanging = move |call: &Call<'_>| {
-        if call.verb == Verb::Copy && call.about.starts_with("node") {
+    let hanging = move |call: &BucketCall<'_>| {
+        if call.verb == BucketVerb::Copy && call.about.starts_with("node") {
             log.lock().push(clock.now().since(start));
             return Fault::Delay(S * 60);
         }
         Fault::None
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), hanging);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), hanging);
     let args = FleetArgs { nodes: 1, heartbeat: S * 6, ..args() };
     let (fleet, _) = run_as(&env, (args, S * 60), store, std::future::pending()).await;
     assert_eq!(found(&fleet), (Anomalies::default(), Some(30)));
@@ -303,12 +305,12 @@ async fn a_node_has_one_reading_at_a_time() {
 async fn an_outage_shorter_than_the_ttl_costs_nobody_a_lease() {
     let env = Env::seeded(42);
     let (start, clock) = (env.now(), env.clone());
-    let outage = move |_: &Call<'_>| match clock.now().since(start).as_millis() {
+    let outage = move |_: &BucketCall<'_>| match clock.now().since(start).as_millis() {
         // Every node beats twice in it, and the next time when its TTL is over.
         20_500..51_000 => Fault::DropRequest,
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), outage);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), outage);
     let (fleet, _) = run(&env, store, std::future::pending()).await;
     assert_eq!(found(&fleet), (Anomalies::default(), Some(30)));
     let refused = |name| counts(&fleet, name).0.of(Outcome::Refused);
@@ -326,16 +328,16 @@ async fn after_an_outage_longer_than_the_ttl_all_is_held_again_and_heartbeats_st
     let (start, clock) = (env.now(), env.clone());
     let written: Arc<Mutex<Vec<u128>>> = Arc::default();
     let log = written.clone();
-    let outage = move |call: &Call<'_>| match clock.now().since(start).as_millis() {
+    let outage = move |call: &BucketCall<'_>| match clock.now().since(start).as_millis() {
         45_000..105_000 => Fault::DropRequest,
         now => {
-            if call.verb == Verb::Put && call.bucket.ends_with("leases") && call.about.starts_with("seat.s") {
+            if call.verb == BucketVerb::Put && call.bucket.ends_with("leases") && call.about.starts_with("seat.s") {
                 log.lock().push(now);
             }
             Fault::None
         }
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), outage);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), outage);
     let args = FleetArgs { seats: 600, nodes: 30, ..args() };
     let (fleet, _) = run_as(&env, (args, S * 135), store, std::future::pending()).await;
     assert_eq!(found(&fleet), (Anomalies::default(), Some(600)));
@@ -426,7 +428,7 @@ impl Lying {
 }
 
 impl Hooks for Lying {
-    fn last(&self, bucket: &str, key: &Key, last: Option<Last>) -> Option<Last> {
+    fn last(&self, bucket: &str, key: &Key, last: Option<NewestVersion>) -> Option<NewestVersion> {
         let hides = matches!(self.lie, Lie::Free | Lie::FreeAtOneRevision | Lie::Absent);
         last.filter(|_| !(hides && self.lies_about(bucket, key)))
     }
@@ -435,10 +437,10 @@ impl Hooks for Lying {
         &self,
         below: &impl Bucket,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> Result<Sent, Error> {
+    ) -> Result<SendReply, Error> {
         let lies = self.lies_about(below.name(), key);
         let condition = match self.lie {
             Lie::Free | Lie::FreeAtOneRevision if lies => None,
@@ -449,15 +451,15 @@ impl Hooks for Lying {
             below.purge(key, u64::MAX).await?;
         }
         let sent = below.send(key, write, condition, by).await?;
-        Ok(if self.lie == Lie::FreeAtOneRevision && lies { Sent::Stored(1) } else { sent })
+        Ok(if self.lie == Lie::FreeAtOneRevision && lies { SendReply::Stored(1) } else { sent })
     }
 
-    fn index(&self, bucket: &str, index: Index) -> Index {
+    fn index(&self, bucket: &str, index: KeyIndex) -> KeyIndex {
         let keys = index.keys().filter(|key| self.lie == Lie::Forgotten || !self.lies_about(bucket, key)).collect();
-        Index::of_keys(keys, index.stream())
+        KeyIndex::of_keys(keys, index.stream())
     }
 
-    fn copy(&self, bucket: &str, entries: &mut Vec<(Key, Version)>) {
+    fn read_batch(&self, bucket: &str, entries: &mut Vec<(Key, KeyVersion)>) {
         entries.retain(|(key, _)| self.lie == Lie::Forgotten || !self.lies_about(bucket, key));
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 
 use coordproto::key::{Key, Resource};
-use coordproto::listing::Version;
+use coordproto::listing::KeyVersion;
 use parking_lot::Mutex;
 
 use super::ListingArgs;
@@ -85,7 +85,7 @@ impl Account {
         Before(self.state.lock()[..self.moving].to_vec())
     }
 
-    pub(super) fn check(&self, before: &Before, listed: &[(Key, Version)]) -> Wrong {
+    pub(super) fn check(&self, before: &Before, listed: &[(Key, KeyVersion)]) -> Wrong {
         let state = self.state.lock();
         let began = |number: usize| before.0.get(number).unwrap_or_else(|| &state[number]);
         let mut wrong = Wrong::default();
@@ -120,8 +120,8 @@ mod tests {
         account
     }
 
-    fn listed(account: &Account, entries: &[(usize, u64)]) -> Vec<(Key, Version)> {
-        let version = |revision| Version { revision, written: Timestamp::UNIX_EPOCH, value: Some(Bytes::new()) };
+    fn listed(account: &Account, entries: &[(usize, u64)]) -> Vec<(Key, KeyVersion)> {
+        let version = |revision| KeyVersion { revision, written: Timestamp::UNIX_EPOCH, value: Some(Bytes::new()) };
         entries.iter().map(|(number, revision)| (account.keys[*number].clone(), version(*revision))).collect()
     }
 

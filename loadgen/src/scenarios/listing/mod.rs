@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use coordproto::listing::KEYS_MAX;
-use engine::store::counting::Counting;
-use engine::store::nats::Nats;
+use engine::store::counting::CountingStore;
+use engine::store::nats::NatsStore;
 use engine::store::{OpenError, Store};
 use engine::tasks;
 use serde::Serialize;
@@ -153,8 +153,8 @@ impl Strategy {
 
 /// A client's connection, which counts the requests to the bucket.
 pub(crate) struct Client<S: Store> {
-    counting: Counting<S>,
-    bucket: Counting<S::Bucket>,
+    counting: CountingStore<S>,
+    bucket: CountingStore<S::Bucket>,
 }
 
 pub(crate) struct Listing {
@@ -166,7 +166,7 @@ pub(crate) struct Listing {
 
 impl Listing {
     async fn connect<S: Store>(&self, store: S) -> Result<Client<S>, OpenError> {
-        let counting = Counting::new(store);
+        let counting = CountingStore::new(store);
         let bucket = counting.open(&self.run.bucket(BUCKET)).await?;
         Ok(Client { counting, bucket })
     }
@@ -244,7 +244,7 @@ impl Scenario for Listing {
         Listing { run, args, account, tally }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let open = async |_, store| Ok(self.connect(store).await?);
         self.load(target.connect(Listing::clients(&self.args), first, open).await?).await;
         Ok(())

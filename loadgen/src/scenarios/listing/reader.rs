@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use coordproto::answer::Unknown;
-use coordproto::key::{Class, Filter, Key};
-use coordproto::listing::Version;
+use coordproto::key::{Key, KeyClass, KeyFilter};
+use coordproto::listing::KeyVersion;
 use engine::env::Instant;
 use engine::store::listing::LIST_WITHIN;
-use engine::store::{Bucket, KeyScan, ReadConsistency, Store, Values};
+use engine::store::{Bucket, KeyScan, ReadConsistency, ScanValues, Store};
 
 use super::{Account, BACK_OFF, Client, ListingArgs, Strategy, Tally};
 use crate::harness::run::Run;
@@ -77,7 +77,7 @@ impl<S: Store> Reader<S> {
     async fn list(&self, strategy: Strategy) -> Result<(), Unknown> {
         let run = &self.run;
         let Client { counting, bucket } = &self.client;
-        let filter = Class::node().filter();
+        let filter = KeyClass::node().filter();
         let before = self.account.before();
         let certified = match strategy {
             Strategy::Leader => Some(ReadConsistency::Leader),
@@ -108,8 +108,8 @@ impl<S: Store> Reader<S> {
 }
 
 /// A listing as a simple client writes it: one scan until nothing is pending, without the removed keys.
-async fn naive<B: Bucket>(bucket: &B, filter: &Filter, by: Instant) -> Result<Vec<(Key, Version)>, Unknown> {
-    let mut pass = bucket.pass(filter, Values::With, by).await?;
+async fn naive<B: Bucket>(bucket: &B, filter: &KeyFilter, by: Instant) -> Result<Vec<(Key, KeyVersion)>, Unknown> {
+    let mut pass = bucket.scan_keys(filter, ScanValues::With, by).await?;
     let mut listed = Vec::new();
     let mut pending = pass.to_deliver();
     while pending > 0 {

@@ -2,10 +2,10 @@
 //! not. Each kind of false answer fails the run under its own name.
 
 use coordproto::key::Key;
-use coordproto::listing::{FullScan, Index, Version};
+use coordproto::listing::{FullScan, KeyIndex, KeyVersion};
 use engine::env::Env;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 use kit::{Hooked, Hooks};
 
 use super::*;
@@ -22,13 +22,13 @@ const MS: Duration = Duration::from_millis(1);
 const SMALL: &str = "--count 300";
 
 /// A store where a write, and each delivery of a scan, takes one millisecond. So keys change during a listing.
-fn store(env: &Env) -> Faulty<Memory> {
-    let slow = |call: &Call<'_>| match call.verb {
-        Verb::Put => Fault::Delay(MS),
-        Verb::KeyScan => Fault::Slow(MS),
+fn store(env: &Env) -> FaultyStore<MemoryStore> {
+    let slow = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Put => Fault::Delay(MS),
+        BucketVerb::KeyScan => Fault::Slow(MS),
         _ => Fault::None,
     };
-    Faulty::new(Memory::new(env.clone()), env.clone(), slow)
+    FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), slow)
 }
 
 async fn run<St: Store>(
@@ -120,13 +120,13 @@ async fn through_a_stall(churn: &str) -> (u64, Percentiles) {
     let env = Env::seeded(42);
     let (start, clock) = (env.now(), env.clone());
     let (from, to) = (MS * 5_050, MS * 7_050);
-    let stalling = move |call: &Call<'_>| match (call.verb, clock.now().since(start)) {
-        (Verb::Put, now) if now >= from && now < to => Fault::Delay(to + MS - now),
-        (Verb::Put, _) => Fault::Delay(MS),
-        (Verb::KeyScan, _) => Fault::Delay(S),
+    let stalling = move |call: &BucketCall<'_>| match (call.verb, clock.now().since(start)) {
+        (BucketVerb::Put, now) if now >= from && now < to => Fault::Delay(to + MS - now),
+        (BucketVerb::Put, _) => Fault::Delay(MS),
+        (BucketVerb::KeyScan, _) => Fault::Delay(S),
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), stalling);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), stalling);
     let args = format!("--churned 1 --readers 1 --strategy naive --churn {churn}");
     let (listing, ran) = run(&env, (&args, 10), store, std::future::pending()).await;
     assert!(ran.measured && *listing.run.found.lock() == Anomalies::default());
@@ -169,23 +169,23 @@ async fn an_interruption_ends_it_with_what_was_counted() {
 #[tokio::test(start_paused = true)]
 async fn without_answers_nothing_comes_up_and_in_an_outage_listings_are_unknown() {
     let env = Env::seeded(42);
-    let silent = |call: &Call<'_>| match call.verb {
-        Verb::Put => Fault::DropRequest,
+    let silent = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Put => Fault::DropRequest,
         _ => Fault::None,
     };
-    let (began, never) = (env.now(), Faulty::new(Memory::new(env.clone()), env.clone(), silent));
+    let (began, never) = (env.now(), FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), silent));
     let (listing, ran) = run(&env, (SMALL, 60), never, std::future::pending()).await;
     assert_eq!((ran, *listing.run.found.lock()), (Ended { interrupted: false, measured: false }, Anomalies::default()));
     assert!((60..70).contains(&env.now().since(began).as_secs()));
 
     let (start, clock) = (env.now(), env.clone());
-    let outage = move |call: &Call<'_>| match (clock.now().since(start).as_millis(), call.verb) {
+    let outage = move |call: &BucketCall<'_>| match (clock.now().since(start).as_millis(), call.verb) {
         (500..3_000, _) => Fault::DropReply,
-        (_, Verb::Put) => Fault::Delay(MS),
-        (_, Verb::KeyScan) => Fault::Slow(MS),
+        (_, BucketVerb::Put) => Fault::Delay(MS),
+        (_, BucketVerb::KeyScan) => Fault::Slow(MS),
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), outage);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), outage);
     let (listing, ran) = run(&env, (SMALL, 60), store, std::future::pending()).await;
     assert!(ran.measured && *listing.run.found.lock() == Anomalies::default(), "{:?}", *listing.run.found.lock());
     let unknown = ["listing/leader", "listing/quorum", "listing/naive", "barrier"];
@@ -198,18 +198,18 @@ async fn without_answers_nothing_comes_up_and_in_an_outage_listings_are_unknown(
 async fn a_way_that_is_never_answered_fails_the_run() {
     for (verb, unknown, answered) in [
         // Every certified listing reads the index.
-        (Verb::Index, &["listing/leader", "listing/quorum"][..], [0, 0, 300]),
-        (Verb::Copy, &["listing/quorum"], [300, 0, 300]),
-        (Verb::KeyScan, &["listing/naive"], [300, 300, 0]),
-        (Verb::Put, &["barrier"], [300, 0, 300]),
+        (BucketVerb::Index, &["listing/leader", "listing/quorum"][..], [0, 0, 300]),
+        (BucketVerb::Copy, &["listing/quorum"], [300, 0, 300]),
+        (BucketVerb::KeyScan, &["listing/naive"], [300, 300, 0]),
+        (BucketVerb::Put, &["barrier"], [300, 0, 300]),
     ] {
         let env = Env::seeded(42);
-        let silent = move |call: &Call<'_>| match call.verb {
-            Verb::Put if verb == Verb::Put && call.about == Key::barrier().as_str() => Fault::DropRequest,
-            asked if asked == verb && verb != Verb::Put => Fault::DropRequest,
+        let silent = move |call: &BucketCall<'_>| match call.verb {
+            BucketVerb::Put if verb == BucketVerb::Put && call.about == Key::barrier().as_str() => Fault::DropRequest,
+            asked if asked == verb && verb != BucketVerb::Put => Fault::DropRequest,
             _ => Fault::None,
         };
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), silent);
+        let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), silent);
         let (listing, ran) = run(&env, ("--churned 0 --count 300", 60), store, std::future::pending()).await;
         assert_eq!(ran, WHOLE, "{verb:?}");
         assert_eq!(Strategy::ALL.map(|way| listing.tally.of(way).answered), answered, "{verb:?}");
@@ -247,8 +247,8 @@ async fn what_a_drain_hides_is_found_too() {
         let env = Env::seeded(42);
         let drained = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
         let counted = drained.clone();
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), move |call: &Call<'_>| {
-            counted.fetch_add(u64::from(call.verb == Verb::Drain), std::sync::atomic::Ordering::Relaxed);
+        let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call: &BucketCall<'_>| {
+            counted.fetch_add(u64::from(call.verb == BucketVerb::Drain), std::sync::atomic::Ordering::Relaxed);
             Fault::None
         });
         let args = ("--keys 1100 --churned 0 --count 20 --readers 1", 60);
@@ -278,17 +278,17 @@ impl Lie {
 }
 
 impl Hooks for Lie {
-    fn index(&self, _: &str, index: Index) -> Index {
-        Index::of_keys(index.keys().filter(|key| !self.hides(key)).collect(), index.stream())
+    fn index(&self, _: &str, index: KeyIndex) -> KeyIndex {
+        KeyIndex::of_keys(index.keys().filter(|key| !self.hides(key)).collect(), index.stream())
     }
 
-    fn copy(&self, _: &str, entries: &mut Vec<(Key, Version)>) {
+    fn read_batch(&self, _: &str, entries: &mut Vec<(Key, KeyVersion)>) {
         entries.retain(|(key, _)| !self.hides(key));
         let old = entries.iter_mut().filter(|(key, _)| *self == Lie::Old && key.as_str().contains(".k"));
         old.for_each(|(_, held)| held.revision = 1);
     }
 
-    fn drain(&self, mut scan: FullScan) -> FullScan {
+    fn scan_all(&self, mut scan: FullScan) -> FullScan {
         scan.after.records -= scan.entries.extract_if(.., |(key, _)| self.hides(key)).count() as u64;
         scan
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use coordproto::answer::Error;
 use engine::env::Instant;
-use engine::store::{Bucket, Expect, Put, Write};
+use engine::store::{Bucket, ExpectedRevision, PutAnswer, WriteContent};
 use futures_util::future::ready;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::Mutex;
@@ -59,7 +59,8 @@ impl<B: Bucket> Pen<B> {
 
     /// Writes a value unconditionally; returns its revision.
     async fn store(&self, op: &str, number: usize, due: Instant) -> Result<Option<u64>, Error> {
-        let stored = self.put(op, number, Write::Value(Bytes::from_static(&VALUE)), Expect::Any, due).await?;
+        let stored =
+            self.put(op, number, WriteContent::Value(Bytes::from_static(&VALUE)), ExpectedRevision::Any, due).await?;
         if let Some(revision) = stored {
             self.account.stored(number, revision);
         }
@@ -69,18 +70,27 @@ impl<B: Bucket> Pen<B> {
     /// Removes the value at this revision.
     async fn remove(&self, number: usize, revision: u64, due: Instant) -> Result<(), Error> {
         self.account.removing(number);
-        if let Some(revision) = self.put("remove", number, Write::Removal, Expect::At(revision), due).await? {
+        if let Some(revision) =
+            self.put("remove", number, WriteContent::Removal, ExpectedRevision::At(revision), due).await?
+        {
             self.account.removed(number, revision);
         }
         Ok(())
     }
 
     /// Returns the revision of the write, or `None` after a conflict.
-    async fn put(&self, op: &str, key: usize, write: Write, over: Expect, due: Instant) -> Result<Option<u64>, Error> {
+    async fn put(
+        &self,
+        op: &str,
+        key: usize,
+        write: WriteContent,
+        over: ExpectedRevision,
+        due: Instant,
+    ) -> Result<Option<u64>, Error> {
         let put = self.bucket.put(&self.account.keys[key], write, over);
-        Ok(match self.run.ask(op, due, |put| matches!(put, Put::Stored(_)), put).await? {
-            Put::Stored(revision) => Some(revision),
-            Put::Conflict(_) => None,
+        Ok(match self.run.ask(op, due, |put| matches!(put, PutAnswer::Stored(_)), put).await? {
+            PutAnswer::Stored(revision) => Some(revision),
+            PutAnswer::Conflict(_) => None,
         })
     }
 }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::record::budget::Scope;
+use coordproto::record::budget::BudgetScope;
 use coordproto::record::hints::HintRecord;
 use coordproto::record::objects::CollectionRecord;
-use coordproto::record::position::{Admission, Hold, Maintenance, MaintenanceAck};
+use coordproto::record::position::{LogHold, LogMaintenance, MaintenanceAck, PublishAdmission};
 use coordproto::window::Period;
 use engine::env::Instant;
-use engine::slots::fires::Fire;
+use engine::slots::fires::FireClaim;
 use engine::slots::objects::BootRefused;
 use engine::store::Store;
 use futures_util::future::{join, join_all};
@@ -61,7 +61,7 @@ pub(super) async fn dispatch<S: Store>(ctx: &Context<S>, number: u64, due: Insta
     let at = ctx.wall();
     let nodes = if number.is_multiple_of(Share::FIRED_TWICE) { 2 } else { 1 };
     let claims = (0..nodes).map(|n| ctx.node(number + n).fires().claim_fire(&fire, at));
-    ctx.compete(("fires/claim", &fire), due, |fire| *fire == Fire::Claimed, claims).await;
+    ctx.compete(("fires/claim", &fire), due, |fire| *fire == FireClaim::Claimed, claims).await;
 }
 
 /// The trim: reads every position, hold and backup, and publishes a floor for each domain.
@@ -83,7 +83,7 @@ pub(super) async fn trim<S: Store>(ctx: &Context<S>, number: u64, due: Instant) 
 /// A backup: places a hold for its duration, and records what it covers.
 pub(super) async fn backup<S: Store>(ctx: &Context<S>, number: u64, due: Instant) {
     let ops = ["positions_hold/take", "", "positions_hold/update", "positions_hold/release"];
-    lifecycle::<S, Hold>(ctx, (number, due), ops, |node| &node.positions().holds).await;
+    lifecycle::<S, LogHold>(ctx, (number, due), ops, |node| &node.positions().holds).await;
     let backups = &ctx.node(number).positions().backups;
     let owner = format!("owner{}", number % 2);
     ctx.raise("positions_backup/record", backups, &owner, ctx.now()).await;
@@ -97,14 +97,14 @@ pub(super) async fn resize<S: Store>(ctx: &Context<S>, number: u64, due: Instant
         "positions_maintenance/update",
         "positions_maintenance/close",
     ];
-    let operation = lifecycle::<S, Maintenance>(ctx, (number, due), ops, |node| &node.positions().maintenance);
+    let operation = lifecycle::<S, LogMaintenance>(ctx, (number, due), ops, |node| &node.positions().maintenance);
     let ops = ["positions_acks/acknowledge", "", "", "positions_acks/forget"];
     let ack = lifecycle::<S, MaintenanceAck>(ctx, (number, due), ops, |node| &node.positions().acks);
     join(operation, ack).await;
     let node = ctx.node(number);
     let admitted = &node.positions().admitted;
     if let Some(mut admission) = ctx.take(&node.id) {
-        ctx.models.members.lock().leaving(Admission::FAMILY, &node.id);
+        ctx.models.members.lock().leaving(PublishAdmission::FAMILY, &node.id);
         let ended = admission.stands.0.to_string();
         let forget = admitted.forget(&node.id, &ended);
         let Ok(forgotten) = ctx.run.ask("positions_admitted/forget", ctx.now(), applied, forget).await else { return };
@@ -117,10 +117,10 @@ pub(super) async fn resize<S: Store>(ctx: &Context<S>, number: u64, due: Instant
 
 /// Admits a node, for the first time or as a new run.
 async fn admit<S: Store>(ctx: &Context<S>, node: &Node<S>, mut admission: Monotonic) {
-    let next: Admission = ctx.next(&mut admission);
+    let next: PublishAdmission = ctx.next(&mut admission);
     let admit = node.positions().admitted.admit(&next);
     if ctx.run.ask("positions_admitted/admit", ctx.now(), |()| true, admit).await.is_ok() {
-        ctx.judge(ctx.stored::<Admission>(&mut admission, next.number(), next.number()), &node.id);
+        ctx.judge(ctx.stored::<PublishAdmission>(&mut admission, next.number(), next.number()), &node.id);
         ctx.give_back(admission);
     }
 }
@@ -173,7 +173,7 @@ pub(super) async fn views<S: Store>(ctx: &Context<S>, number: u64, due: Instant)
     let node = ctx.node(number);
     let before = ctx.models.spend.lock().acknowledged();
     if let Ok(usage) = ctx.run.ask("budgets/usage", due, |_| true, node.budgets().usage(&ctx.windows)).await
-        && let Some((_, usage)) = usage.iter().find(|(scope, _)| *scope == Scope::Org)
+        && let Some((_, usage)) = usage.iter().find(|(scope, _)| *scope == BudgetScope::Org)
     {
         for period in Period::ALL {
             ctx.judge(ctx.models.spend.lock().company_told(before, usage[period].spent), "usage");

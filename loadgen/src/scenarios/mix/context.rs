@@ -9,7 +9,7 @@ use std::sync::atomic::AtomicU64;
 
 use coordproto::answer::Error;
 use coordproto::window::Windows;
-use engine::coordination::{self, Coordination, Options};
+use engine::coordination::{self, Coordination, CoordinationOptions};
 use engine::env::Instant;
 use engine::lease::Leases;
 use engine::slots::buckets::Buckets;
@@ -26,7 +26,7 @@ use crate::measure::recorder::Outcome;
 use crate::scenarios::fleet;
 
 pub(super) type Table<S, R> = table::Table<Buckets<S>, R>;
-pub(super) type Change<R> = table::Change<R>;
+pub(super) type Change<R> = table::ChangeAnswer<R>;
 
 /// A node with every record family, over one connection.
 pub(crate) struct Node<S: Store> {
@@ -51,7 +51,7 @@ impl<S: Store> Node<S> {
         let node = Some(id.clone());
         let prefix = run.prefix.clone();
         let lease_ttl = leases.lease_ttl();
-        let options = Options { node, prefix, replicas: run.replicas, lease_ttl };
+        let options = CoordinationOptions { node, prefix, replicas: run.replicas, lease_ttl };
         let slots = Box::pin(Coordination::open(run.env.clone(), store, options)).await?;
         let owner = format!("{id}:{:016x}", run.env.random());
         Ok(Node { id, owner, leases, slots, applied: AtomicU64::new(0), heard: Mutex::default() })

@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use coordproto::record::budget::Scope;
+use coordproto::record::budget::BudgetScope;
 use coordproto::window::{Period, Windows, Zone};
 use engine::env::Instant;
 use engine::lease::Leases;
 use engine::store::Store;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use engine::tasks::{self, Task};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -270,14 +270,15 @@ async fn final_count<S: Store>(ctx: &Context<S>) {
     let spend = ctx.models.spend.lock();
     for (scope, usage) in &usage {
         let seat = match scope {
-            Scope::Org => None,
-            Scope::Seat(handle) => Some(&**handle),
+            BudgetScope::Org => None,
+            BudgetScope::Seat(handle) => Some(&**handle),
         };
         for period in Period::ALL {
             ctx.judge(spend.final_count(seat, usage[period].spent), scope);
         }
     }
-    let counted = |handle: &str| usage.iter().any(|(scope, _)| matches!(scope, Scope::Seat(seat) if **seat == *handle));
+    let counted =
+        |handle: &str| usage.iter().any(|(scope, _)| matches!(scope, BudgetScope::Seat(seat) if **seat == *handle));
     for handle in spend.spenders().filter(|handle| !counted(handle)) {
         ctx.judge(Err(Violation::SpendOff), handle);
     }
@@ -306,7 +307,7 @@ impl Scenario for Mix {
         Mix { model: Model::new(&run.found), run, args, seats_held: Mutex::default() }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let open = async |node, store| self.connect(node, store).await;
         Box::pin(self.load(target.connect(self.args.nodes(), first, open).await?)).await;
         Ok(())

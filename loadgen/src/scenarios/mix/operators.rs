@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::record::config::{Origin, Proposal};
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
 use coordproto::record::integration::Integration;
-use coordproto::record::secret::Secret;
+use coordproto::record::secret::SecretRecord;
 use engine::env::Instant;
-use engine::slots::config::Activation;
+use engine::slots::config::ActivationAnswer;
 use engine::store::Store;
 use futures_util::future::join;
 
@@ -65,19 +65,20 @@ async fn attempt<S: Store>(
     let author = "somebody".into();
     let author_kind = "operator".into();
     let source = "api".into();
-    let origin = Origin { author, author_kind, source, created_at: now };
-    let proposal = Proposal { expect: expect.map(str::to_owned), ..Proposal::new(revision, origin) };
+    let origin = RevisionOrigin { author, author_kind, source, created_at: now };
+    let proposal =
+        ActivationProposal { expect: expect.map(str::to_owned), ..ActivationProposal::new(revision, origin) };
     let before = {
         let mut account = ctx.models.activations.lock();
         account.sending(revision, &body);
         account.newest()
     };
-    let activated = |told: &Activation| matches!(told, Activation::Activated(_));
+    let activated = |told: &ActivationAnswer| matches!(told, ActivationAnswer::Activated(_));
     let activate = node.config().activate(&proposal, body.clone(), now);
     let told = ctx.run.ask("config/activate", ctx.now(), activated, activate).await;
     let verdict = match &told {
-        Ok(Activation::Activated(target)) => ctx.models.activations.lock().activated(before, revision, target),
-        Ok(Activation::Conflict(target)) => ctx.models.activations.lock().lost(before, &body, target),
+        Ok(ActivationAnswer::Activated(target)) => ctx.models.activations.lock().activated(before, revision, target),
+        Ok(ActivationAnswer::Conflict(target)) => ctx.models.activations.lock().lost(before, &body, target),
         Err(_) => Ok(()),
     };
     ctx.judge(verdict, revision);
@@ -90,7 +91,7 @@ pub(super) async fn secret<S: Store>(ctx: &Context<S>, number: u64, mut due: Ins
     let Some(mut secret) = ctx.take(&name) else { return ctx.skip("secrets/put", due) };
     let [own, other] = [ctx.node(number).secrets(), ctx.node(number + 1).secrets()];
     if number % 4 == 3 && secret.stands.1 > 0 {
-        ctx.models.members.lock().leaving(Secret::FAMILY, &name);
+        ctx.models.members.lock().leaving(SecretRecord::FAMILY, &name);
         let deletes = [own, other].map(|secrets| secrets.delete_current(&name));
         let answers = ctx.compete(("secrets/delete", &name), due, |deleted| *deleted, deletes).await;
         if answers.iter().any(Result::is_err) {

@@ -6,13 +6,15 @@ use bytes::Bytes;
 use coordproto::answer::Error;
 use coordproto::record::channel::Channel;
 use coordproto::record::integration::Integration;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::record::mailbox::Mailbox;
-use coordproto::record::position::{Admission, Backup, Floor, Hold, Maintenance, MaintenanceAck, NodePosition};
+use coordproto::record::position::{
+    BackupCoverage, LogHold, LogMaintenance, MaintenanceAck, NodePosition, PublishAdmission, TrimFloor,
+};
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::record::seat_pause::SeatPause;
-use coordproto::record::secret::{Sealed, Secret};
+use coordproto::record::secret::{SealedValue, SecretRecord};
 use engine::slots::table::Row;
 use engine::store::Store;
 use jiff::Timestamp;
@@ -25,7 +27,7 @@ const BY: &str = "loadgen";
 /// The only domain of a record that stores positions.
 const DOMAIN: &str = "tracker";
 
-pub(super) trait Numbered: Keyed + Send + Sync + 'static {
+pub(super) trait Numbered: KeyedRecord + Send + Sync + 'static {
     /// The name of the family in the model of memberships.
     const FAMILY: &'static str;
 
@@ -99,35 +101,35 @@ numbered! {
                 table.resume(&self.handle, over).await
             }
         };
-    Hold "positions_hold":
-        |id, number| Hold { id: id.into(), by: BY.into(), pins: pins(number), at: instant(number) },
+    LogHold "positions_hold":
+        |id, number| LogHold { id: id.into(), by: BY.into(), pins: pins(number), at: instant(number) },
         |hold| (hold.id.clone(), of_pins(&hold.pins));
-    Maintenance "positions_maintenance":
+    LogMaintenance "positions_maintenance":
         |log, number| {
             let operation = format!("resize-{log}");
             let at = instant(number);
-            Maintenance { log: log.into(), operation, by: BY.into(), at, state: number.into() }
+            LogMaintenance { log: log.into(), operation, by: BY.into(), at, state: number.into() }
         },
         |operation| (operation.log.clone(), operation.state.as_u64().unwrap_or(u64::MAX));
     MaintenanceAck "positions_acks":
         |operation, number| MaintenanceAck { operation: operation.into(), node: BY.into(), at: instant(number) },
         |ack| (ack.operation.clone(), of_instant(ack.at));
-    Admission "positions_admitted":
-        |node, number| Admission { node: node.into(), incarnation: number.to_string(), at: instant(number) },
+    PublishAdmission "positions_admitted":
+        |node, number| PublishAdmission { node: node.into(), incarnation: number.to_string(), at: instant(number) },
         |admission| (admission.node.clone(), of_instant(admission.at));
-    Backup "positions_backup":
+    BackupCoverage "positions_backup":
         |owner, number| {
             let backup = format!("backup{number}");
             let covers = pins(number);
             let at = instant(number);
-            Backup { owner: owner.into(), backup, covers, at }
+            BackupCoverage { owner: owner.into(), backup, covers, at }
         },
         |backup| (backup.owner.clone(), of_pins(&backup.covers));
-    Floor "positions_floor":
+    TrimFloor "positions_floor":
         |domain, number| {
             let terms = pins(number);
             let at = instant(number);
-            Floor { domain: domain.into(), floor: number, trim_to: number, terms, blocked_by: None, at }
+            TrimFloor { domain: domain.into(), floor: number, trim_to: number, terms, blocked_by: None, at }
         },
         |floor| (floor.domain.clone(), floor.floor);
     // The name has the node and the domain.
@@ -140,10 +142,10 @@ numbered! {
     RebaseRecord "rebases":
         |seed, number| RebaseRecord { seed: seed.into(), at: instant(number) },
         |record| (record.seed.clone(), of_instant(record.at));
-    Secret "secrets":
+    SecretRecord "secrets":
         |name, number| {
-            let sealed = Sealed::new(bytes(number)).expect("a number is not empty");
-            Secret { name: name.into(), sealed, by: BY.into(), at: instant(number) }
+            let sealed = SealedValue::new(bytes(number)).expect("a number is not empty");
+            SecretRecord { name: name.into(), sealed, by: BY.into(), at: instant(number) }
         },
         |secret| (secret.name.clone(), of_bytes(secret.sealed.bytes()))
         {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use coordproto::record::channel::Channel;
 use coordproto::record::cooldown::Credential;
 use engine::env::Instant;
-use engine::slots::channels::{Close, Passage};
-use engine::slots::table::Create;
+use engine::slots::channels::{CloseAnswer, MessageAnswer};
+use engine::slots::table::CreateAnswer;
 use engine::store::Store;
 use futures_util::future::join_all;
 use jiff::SignedDuration;
@@ -50,7 +50,7 @@ pub(super) async fn channel<S: Store>(ctx: &Context<S>, number: u64, nodes: [&No
     (0..=2).for_each(|messages| ctx.models.members.lock().sending(Channel::FAMILY, &id, messages));
     // The opening message is delivered twice.
     let channel = Channel::open(&id, "asker", "asked", ctx.wall());
-    let opened = |open: &Create<Channel>| matches!(open, Create::Created(_));
+    let opened = |open: &CreateAnswer<Channel>| matches!(open, CreateAnswer::Created(_));
     let creates = [asker, asked].map(|channels| channels.create(&channel));
     if ctx.compete(("channels/open", &id), due, opened, creates).await.iter().any(Result::is_err) {
         return;
@@ -62,33 +62,33 @@ pub(super) async fn channel<S: Store>(ctx: &Context<S>, number: u64, nodes: [&No
     if run.before(due + CONVERSATION / 2).await {
         return;
     }
-    let is_open = |passage: &Passage| matches!(passage, Passage::Open(_));
+    let is_open = |passage: &MessageAnswer| matches!(passage, MessageAnswer::Open(_));
     let now = ctx.now();
     let count = [asker, asked].map(|channels| run.ask("channels/count", now, is_open, channels.count_message(&id)));
     let counted = join_all(count).await;
     let certainly = counted.iter().filter(|passage| passage.is_ok()).count() as u64;
     for passage in counted.into_iter().flatten() {
-        judge(matches!(&passage, Passage::Open(channel) if (1..=2).contains(&channel.messages)));
+        judge(matches!(&passage, MessageAnswer::Open(channel) if (1..=2).contains(&channel.messages)));
     }
     if run.before(due + CONVERSATION).await {
         return;
     }
     ctx.models.members.lock().leaving(Channel::FAMILY, &id);
     let at = ctx.wall();
-    let closed = |close: &Close| matches!(close, Close::Closed(_));
+    let closed = |close: &CloseAnswer| matches!(close, CloseAnswer::Closed(_));
     let later = at.saturating_add(SignedDuration::from_secs(1)).unwrap_or(at);
     let closes = [asker.close(&id, at), asked.close(&id, later)];
     let closes = ctx.compete(("channels/close", &id), ctx.now(), closed, closes).await;
     // Both answers must have the time of the first close and the number of counted messages.
     let told = |close| match close {
-        Close::Closed(channel) | Close::AlreadyClosed(channel) => Some(channel),
-        Close::Absent => None,
+        CloseAnswer::Closed(channel) | CloseAnswer::AlreadyClosed(channel) => Some(channel),
+        CloseAnswer::Absent => None,
     };
     let told: Vec<Option<Channel>> = closes.into_iter().flatten().map(told).collect();
     if let [one, other] = &told[..] {
         let counted = one.as_ref().is_some_and(|record| (certainly..=2).contains(&record.messages));
         judge(one == other && counted);
         let late = run.ask("channels/count", ctx.now(), is_open, asked.count_message(&id)).await;
-        judge(!matches!(late, Ok(Passage::Open(_))));
+        judge(!matches!(late, Ok(MessageAnswer::Open(_))));
     }
 }

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 
 use coordproto::answer::Error;
 use coordproto::key::Key;
-use coordproto::listing::{Index, Version};
+use coordproto::listing::{KeyIndex, KeyVersion};
 use engine::env::{Env, Instant};
-use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
-use engine::store::memory::Memory;
-use engine::store::{Bucket, Condition, Last, Refusal, Sent, Write};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultRates, FaultyStore};
+use engine::store::memory::MemoryStore;
+use engine::store::{Bucket, NewestVersion, SendReply, WriteCondition, WriteContent, WriteRefusal};
 use kit::{Hooked, Hooks};
 use parking_lot::Mutex;
 
@@ -33,9 +33,9 @@ async fn run<St: Store>(env: &Env, store: St, interrupt: impl Future<Output = ()
     (mix, ended)
 }
 
-async fn whole<St: Store>(store: impl FnOnce(Memory, Env) -> St) -> (Mix, Ended) {
+async fn whole<St: Store>(store: impl FnOnce(MemoryStore, Env) -> St) -> (Mix, Ended) {
     let env = Env::seeded(42);
-    let store = store(Memory::new(env.clone()), env.clone());
+    let store = store(MemoryStore::new(env.clone()), env.clone());
     run(&env, store, std::future::pending()).await
 }
 
@@ -89,7 +89,7 @@ async fn a_right_store_is_found_right_and_every_family_had_its_part() {
 #[tokio::test(start_paused = true)]
 async fn founding_gives_every_seat_a_budget_counter() {
     let env = Env::seeded(42);
-    let store = Memory::new(env.clone());
+    let store = MemoryStore::new(env.clone());
     let mix = Mix::new(parse("--seats 60 --turns 1/h").unwrap(), crate::harness::run::tests::run(&env, &Mix::ops(), S));
     let nodes = first_then_all(3, async |node| mix.connect(node, store.clone()).await).await.unwrap();
     let group = Box::pin(Group::start(mix.nodes(), nodes, mix.args.turns, None)).await.unwrap();
@@ -145,7 +145,7 @@ fn the_page_says_the_proportions_that_are_kept() {
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_run_ends_in_order_and_finds_nothing() {
     let env = Env::seeded(42);
-    let (mix, ran) = run(&env, Memory::new(env.clone()), env.sleep_until(env.now() + S * 40)).await;
+    let (mix, ran) = run(&env, MemoryStore::new(env.clone()), env.sleep_until(env.now() + S * 40)).await;
     assert!(ran.interrupted && ran.measured, "{ran:?}");
     assert_eq!(*mix.run.found.lock(), Anomalies::default());
     assert_eq!(mix.run.recorder.totals().in_flight(), 0);
@@ -153,11 +153,11 @@ async fn an_interrupted_run_ends_in_order_and_finds_nothing() {
 
 #[tokio::test(start_paused = true)]
 async fn a_bring_up_that_gets_nowhere_is_given_up() {
-    let silent = |call: &Call<'_>| match call.verb {
-        Verb::Put if call.bucket.ends_with("leases") && call.about.contains('.') => Fault::DropRequest,
+    let silent = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Put if call.bucket.ends_with("leases") && call.about.contains('.') => Fault::DropRequest,
         _ => Fault::None,
     };
-    let (mix, ran) = whole(|memory, env| Faulty::new(memory, env, silent)).await;
+    let (mix, ran) = whole(|memory, env| FaultyStore::new(memory, env, silent)).await;
     assert_eq!((ran, *mix.run.found.lock()), (Ended { interrupted: false, measured: false }, Anomalies::default()));
 }
 
@@ -169,7 +169,7 @@ async fn what_is_unknown_is_no_anomaly() {
         let odds =
             FaultRates { drop_request: 4, drop_reply: 4, late: 4, delay: 20, wait: S * 3, ..FaultRates::default() };
         let env = Env::seeded(seed);
-        let store = Faulty::seeded(Memory::new(env.clone()), env.clone(), odds);
+        let store = FaultyStore::seeded(MemoryStore::new(env.clone()), env.clone(), odds);
         let (mix, ran) = run(&env, store, std::future::pending()).await;
         assert!(ran.measured, "{seed}");
         assert_eq!(*mix.run.found.lock(), Anomalies::default(), "{seed}");
@@ -182,11 +182,11 @@ async fn what_is_unknown_is_no_anomaly() {
 async fn outage_of_some_seconds_is_no_anomaly() {
     let env = Env::seeded(42);
     let (start, clock) = (env.now(), env.clone());
-    let outage = move |_: &Call<'_>| match clock.now().since(start).as_secs() {
+    let outage = move |_: &BucketCall<'_>| match clock.now().since(start).as_secs() {
         20..28 | 40..48 | 60..68 => Fault::DropRequest,
         _ => Fault::None,
     };
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), outage);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), outage);
     let (mix, ran) = run(&env, store, std::future::pending()).await;
     assert!(ran.measured && mix.run.recorder.totals().of(Outcome::Unknown) > 20, "{ran:?}");
     assert_eq!(*mix.run.found.lock(), Anomalies::default());
@@ -194,8 +194,9 @@ async fn outage_of_some_seconds_is_no_anomaly() {
 
 #[tokio::test(start_paused = true)]
 async fn watch_that_never_opens_is_unsettled_and_not_wrong() {
-    let no_scans = |call: &Call<'_>| if call.verb == Verb::KeyScan { Fault::DropRequest } else { Fault::None };
-    let (mix, _) = whole(|memory, env| Faulty::new(memory, env, no_scans)).await;
+    let no_scans =
+        |call: &BucketCall<'_>| if call.verb == BucketVerb::KeyScan { Fault::DropRequest } else { Fault::None };
+    let (mix, _) = whole(|memory, env| FaultyStore::new(memory, env, no_scans)).await;
     assert_eq!(*mix.run.found.lock(), Anomalies { ops_unsettled: 3, ..Anomalies::default() });
 }
 
@@ -278,7 +279,7 @@ async fn every_lie_fails_the_run_under_its_own_name() {
 struct Lying {
     about: About,
     /// The first value of each key, and the number of writes.
-    first: Mutex<(HashMap<Key, Last>, u64)>,
+    first: Mutex<(HashMap<Key, NewestVersion>, u64)>,
 }
 
 impl Lying {
@@ -295,7 +296,7 @@ impl Lying {
 }
 
 impl Hooks for Lying {
-    fn last(&self, bucket: &str, key: &Key, last: Option<Last>) -> Option<Last> {
+    fn last(&self, bucket: &str, key: &Key, last: Option<NewestVersion>) -> Option<NewestVersion> {
         if self.lies(Lie::Old, bucket, key) {
             return Some(self.first.lock().0.entry(key.clone()).or_insert(last?).clone());
         }
@@ -306,12 +307,12 @@ impl Hooks for Lying {
         &self,
         below: &impl Bucket,
         key: &Key,
-        write: Write,
-        condition: Option<Condition>,
+        write: WriteContent,
+        condition: Option<WriteCondition>,
         by: Instant,
-    ) -> Result<Sent, Error> {
+    ) -> Result<SendReply, Error> {
         let lies = |lie| self.lies(lie, below.name(), key);
-        let removal = matches!(write, Write::Removal);
+        let removal = matches!(write, WriteContent::Removal);
         let unheard = removal && lies(Lie::Unheard);
         let dropped = lies(Lie::Dropped) && self.fourth();
         if unheard || dropped || removal && lies(Lie::Kept) {
@@ -319,13 +320,13 @@ impl Hooks for Lying {
             if unheard {
                 below.purge(key, u64::MAX).await?;
             }
-            return Ok(Sent::Stored(stands.map_or(1, |last| last.version.revision + 1)));
+            return Ok(SendReply::Stored(stands.map_or(1, |last| last.version.revision + 1)));
         }
         if condition.as_ref().is_some_and(|condition| condition.over == 0) && lies(Lie::Denied) {
             // Without its attempt id, the writer does not recognize its own write.
-            let nameless = condition.map(|condition| Condition { attempt: None, ..condition });
+            let nameless = condition.map(|condition| WriteCondition { attempt: None, ..condition });
             return Ok(match below.send(key, write, nameless, by).await? {
-                Sent::Stored(revision) => Sent::Refused(Refusal::Newer(revision)),
+                SendReply::Stored(revision) => SendReply::Refused(WriteRefusal::Newer(revision)),
                 refused => refused,
             });
         }
@@ -333,12 +334,12 @@ impl Hooks for Lying {
         below.send(key, write, condition, by).await
     }
 
-    fn index(&self, bucket: &str, index: Index) -> Index {
+    fn index(&self, bucket: &str, index: KeyIndex) -> KeyIndex {
         let is_named = |key: &Key| !self.lies(Lie::Hidden, bucket, key) && !self.lies(Lie::Blind, bucket, key);
-        Index::of_keys(index.keys().filter(is_named).collect(), index.stream())
+        KeyIndex::of_keys(index.keys().filter(is_named).collect(), index.stream())
     }
 
-    fn copy(&self, bucket: &str, entries: &mut Vec<(Key, Version)>) {
+    fn read_batch(&self, bucket: &str, entries: &mut Vec<(Key, KeyVersion)>) {
         entries.retain(|(key, _)| !self.lies(Lie::Blind, bucket, key));
     }
 }

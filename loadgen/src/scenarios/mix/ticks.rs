@@ -9,11 +9,11 @@ use coordproto::answer::Error;
 use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
 use coordproto::record::status::{ApplyStatus, StatusRecord};
-use coordproto::slot::{Retention, STATUS};
+use coordproto::slot::{RetentionSettings, STATUS};
 use engine::env::Instant;
-use engine::lease::Claim;
-use engine::slots::config::{Payload, Target};
-use engine::slots::custody::Copy;
+use engine::lease::LeaseClaim;
+use engine::slots::config::{ActiveRevision, RevisionBody};
+use engine::slots::custody::CustodyAnswer;
 use engine::store::Store;
 use futures_util::future::join_all;
 
@@ -33,8 +33,8 @@ pub(super) async fn duty<S: Store>(ctx: &Context<S>, name: &str, ttl: Duration, 
     let request = LeaseRequest::new(resource, node.owner.as_str(), ttl);
     let claimed = fleet::attempt(&ctx.fleet, &node.leases, "duties/claim", due, &request).await;
     match (name, claimed) {
-        ("integrations", Ok(Claim::Held(_))) => operators::reconcile(ctx, node).await,
-        ("maintenance", Ok(Claim::Held(_))) => operators::upkeep(ctx, node, ctx.now()).await,
+        ("integrations", Ok(LeaseClaim::Held(_))) => operators::reconcile(ctx, node).await,
+        ("maintenance", Ok(LeaseClaim::Held(_))) => operators::upkeep(ctx, node, ctx.now()).await,
         // The scheduler's dispatches have their own schedule, and learning does not use the coordination store.
         _ => {}
     }
@@ -58,7 +58,7 @@ pub(super) async fn reconcile<S: Store>(ctx: &Context<S>, number: u64, due: Inst
     let report = StatusRecord { epoch, revision: "r".into(), status: ApplyStatus::Ok, error: String::new() };
     ctx.models.members.lock().sending(FAMILY, &node.id, epoch);
     if run.ask("status/record", sent, |()| true, node.status().record_apply(&node.id, &report)).await.is_ok() {
-        let age = STATUS.age.of(&Retention::default()).unwrap_or(Duration::MAX);
+        let age = STATUS.age.of(&RetentionSettings::default()).unwrap_or(Duration::MAX);
         ctx.models.members.lock().stands_for(FAMILY, &node.id, (sent, ctx.now()), age);
     }
     let began = ctx.now();
@@ -69,13 +69,13 @@ pub(super) async fn reconcile<S: Store>(ctx: &Context<S>, number: u64, due: Inst
     }
 }
 
-async fn apply<S: Store>(ctx: &Context<S>, node: &Node<S>, target: &Target) {
+async fn apply<S: Store>(ctx: &Context<S>, node: &Node<S>, target: &ActiveRevision) {
     let before = ctx.models.activations.lock().newest();
     let payload = node.config().payload(&target.revision);
-    let is_body = |told: &Payload| matches!(told, Payload::Body(_));
+    let is_body = |told: &RevisionBody| matches!(told, RevisionBody::Body(_));
     let verdict = match ctx.run.ask("config/payload", ctx.now(), is_body, payload).await {
-        Ok(Payload::Body(body)) => ctx.models.activations.lock().body(&target.revision, &body),
-        Ok(Payload::NotCurrent(current)) => ctx.models.activations.lock().told(before, current.as_ref()),
+        Ok(RevisionBody::Body(body)) => ctx.models.activations.lock().body(&target.revision, &body),
+        Ok(RevisionBody::NotCurrent(current)) => ctx.models.activations.lock().told(before, current.as_ref()),
         Err(_) => return,
     };
     ctx.judge(verdict, format_args!("payload of {}", target.revision));
@@ -116,8 +116,8 @@ pub(super) async fn custody<S: Store>(ctx: &Context<S>, number: u64, due: Instan
     let claim = async |number: u64, due| {
         let node = ctx.node(number);
         let claim = node.custody().claim(&batch, &node.id);
-        let copy = ctx.run.ask("custody/claim", due, |copy| *copy == Copy::Keep, claim).await?;
-        Ok::<_, Error>(if let Copy::Delete(keeper) = copy { keeper } else { node.id.clone() })
+        let copy = ctx.run.ask("custody/claim", due, |copy| *copy == CustodyAnswer::Keep, claim).await?;
+        Ok::<_, Error>(if let CustodyAnswer::Delete(keeper) = copy { keeper } else { node.id.clone() })
     };
     let writers = if number.is_multiple_of(Share::BATCH_TWICE) { 2 } else { 1 };
     let mut told = join_all((0..writers).map(|writer| claim(number + writer, due))).await;

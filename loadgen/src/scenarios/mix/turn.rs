@@ -7,16 +7,16 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::record::follow::Thread;
+use coordproto::record::follow::ChatThread;
 use coordproto::record::rate::window_start;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::tally::Ceilings;
 use coordproto::window::Period;
 use engine::env::{Env, Instant};
-use engine::slots::budgets::{Caps, Charge, ChargeError, Counters, Gate};
-use engine::slots::deliveries::{Attempt, Delivery};
+use engine::slots::budgets::{Caps, ChargeDecision, ChargeError, ChargeOutcome, ScopeUsage};
+use engine::slots::deliveries::{DeliveryAttempt, DeliveryClaim};
 use engine::slots::follows::Following;
-use engine::slots::ledger::Worked;
+use engine::slots::ledger::WorkedTriggers;
 use engine::slots::rate::Permit;
 use engine::store::Store;
 use futures_util::future::{join, join_all, join3};
@@ -120,10 +120,10 @@ impl<'a, S: Store> Turn<'a, S> {
         format!("d{}", self.number)
     }
 
-    async fn claim(&self, node: &Node<S>, due: Instant) -> (Attempt, Outcome) {
+    async fn claim(&self, node: &Node<S>, due: Instant) -> (DeliveryAttempt, Outcome) {
         let attempt = node.deliveries().attempt("webhook", &self.key()).expect("it has a name");
         let ctx = self.ctx;
-        let is_first = |told: &Delivery| *told == Delivery::First;
+        let is_first = |told: &DeliveryClaim| *told == DeliveryClaim::First;
         let claim = node.deliveries().claim(&attempt, CLAIM_TTL, ctx.wall());
         let observed = Outcome::of(&ctx.run.ask("claims/claim", due, is_first, claim).await, is_first);
         (attempt, observed)
@@ -131,7 +131,7 @@ impl<'a, S: Store> Turn<'a, S> {
 
     /// The delivery arrives at one node, or at two at once. Returns the attempt that handles it, its outcome, and
     /// whether the delivery is certainly claimed; `None` for a duplicate.
-    async fn delivered(&self, twice: bool) -> Option<(Attempt, Outcome, bool)> {
+    async fn delivered(&self, twice: bool) -> Option<(DeliveryAttempt, Outcome, bool)> {
         let nodes = if twice { &[self.own, self.other][..] } else { &[self.own][..] };
         let claimed = join_all(nodes.iter().map(|node| self.claim(node, self.due))).await;
         let observed: Vec<_> = claimed.iter().map(|(_, observed)| *observed).collect();
@@ -178,7 +178,8 @@ impl<'a, S: Store> Turn<'a, S> {
         let node = if recorded.is_some() { self.other } else { self.own };
         let keys = [&*key];
         let asked = node.ledger().worked(&self.handle, &keys);
-        let told = ctx.run.ask("ledger/worked", ctx.now(), |worked: &Worked| worked.contains(&key), asked).await;
+        let told =
+            ctx.run.ask("ledger/worked", ctx.now(), |worked: &WorkedTriggers| worked.contains(&key), asked).await;
         if let Ok(worked) = told {
             let detail = worked.records().get(&key).map(|record| record.detail.as_str());
             self.judge(holds(detail == recorded, Violation::Record), "ledger");
@@ -202,7 +203,7 @@ impl<'a, S: Store> Turn<'a, S> {
         }
     }
 
-    fn told(&self, before: Before, tokens: u64, counters: &Counters) {
+    fn told(&self, before: Before, tokens: u64, counters: &ScopeUsage) {
         for period in Period::ALL {
             let spent = (counters.org[period].spent, counters.seat[period].spent);
             self.judge(self.ctx.models.spend.lock().told(before, &self.handle, tokens, spent), "budget");
@@ -263,7 +264,7 @@ impl<'a, S: Store> Turn<'a, S> {
         let ctx = self.ctx;
         let caps = self.caps();
         let charge = self.own.budgets().charge(&self.handle, TOKENS, &ctx.windows, &caps, ctx.wall());
-        let is_admitted = |charge: &Charge| charge.gate == Gate::Admitted;
+        let is_admitted = |charge: &ChargeOutcome| charge.gate == ChargeDecision::Admitted;
         let charge =
             self.spend("budgets/charge", (due, TOKENS), is_admitted, charge, |charge| &charge.counters).await?;
         let has_room = !self.capped || charge.counters.seat[Period::Day].spent <= CEILING;
@@ -286,7 +287,7 @@ impl<'a, S: Store> Turn<'a, S> {
         (due, tokens): (Instant, u64),
         yes: impl Fn(&T) -> bool,
         charge: impl Future<Output = Result<T, ChargeError>>,
-        counters: impl Fn(&T) -> &Counters,
+        counters: impl Fn(&T) -> &ScopeUsage,
     ) -> Option<T> {
         let spend = &self.ctx.models.spend;
         let before = spend.lock().sending(&self.handle, tokens);
@@ -321,8 +322,8 @@ impl<'a, S: Store> Turn<'a, S> {
         self.judge(holds(!matches!(told, Ok(None)), Violation::SpendOff), "full window");
     }
 
-    fn thread<'t>(&'t self, thread: &'t str) -> Thread<'t> {
-        Thread { backend: "slack", handle: &self.handle, channel: "c", thread }
+    fn thread<'t>(&'t self, thread: &'t str) -> ChatThread<'t> {
+        ChatThread { backend: "slack", handle: &self.handle, channel: "c", thread }
     }
 
     async fn is_followed(&self, expected: bool) {

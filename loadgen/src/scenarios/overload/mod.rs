@@ -17,7 +17,8 @@ use std::time::Duration;
 
 use clap::Args;
 use coordproto::answer::BadArgument;
-use engine::store::nats::Nats;
+use crewlet_state::fleet_store::FleetStore;
+use engine::store::nats::NatsStore;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -142,7 +143,7 @@ impl Scenario for Overload {
         Overload { run, args, seen: Mutex::default(), checks: Mutex::default() }
     }
 
-    async fn work(&self, target: &Target, _: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, _: &NatsStore) -> Result<(), Unavailable> {
         let Overload { run, args, seen, .. } = self;
         if args.kill() >= args.nodes {
             return Err(BadArgument::new("--kill", args.kill().to_string(), "must be less than --nodes").into());
@@ -152,7 +153,7 @@ impl Scenario for Overload {
         let members = Members::connect(&run.env, system).await?;
         // This connection creates the buckets.
         let fleet = engine::connect_to(target.access.clone()).node("loadgen").lease_ttl(args.lease_ttl);
-        let fleet = Box::pin(fleet.into_future()).await?;
+        let fleet = FleetStore::connect(fleet).await?;
         let mut dir = tempfile::tempdir()?;
         let mut sender = Sender::start(run, args.seats, seen).await?;
         let mut nodes = Nodes::new(self, &fleet, dir.path(), (&target.access, &sender.load.token))?;

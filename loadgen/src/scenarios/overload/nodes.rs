@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use coordproto::presence::Presence;
-use engine::Coordination;
+use crewlet_state::fleet_store::FleetStore;
 use engine::broker::Access;
 use futures_util::future::join_all;
+use nodeproto::presence::Presence;
 use parking_lot::Mutex;
 use rustix::process::Signal;
 use testbed::{Fleet, Node};
@@ -37,7 +37,7 @@ pub(super) enum Goal {
 
 pub(super) struct Nodes<'a> {
     of: &'a Overload,
-    fleet: &'a Coordination,
+    fleet: &'a FleetStore,
     pub(super) all: Vec<Node>,
     /// The owner of each node's leases, as last listed.
     owners: BTreeMap<String, String>,
@@ -73,7 +73,7 @@ impl<'a> Nodes<'a> {
     /// Writes the nodes' files. Their first company has no seats, or the first node would claim them all.
     pub(super) fn new(
         of: &'a Overload,
-        fleet: &'a Coordination,
+        fleet: &'a FleetStore,
         dir: &Path,
         (brokers, token): (&Access, &str),
     ) -> io::Result<Nodes<'a>> {

@@ -5,9 +5,9 @@
 use std::io;
 use std::time::Duration;
 
-use coordproto::presence::Presence;
-use engine::Coordination;
-use engine::broker::Member;
+use crewlet_state::fleet_store::FleetStore;
+use engine::broker::ClusterMember;
+use nodeproto::presence::Presence;
 use parking_lot::Mutex;
 
 use super::figures::{OVERLOAD, RECOVERED};
@@ -34,10 +34,10 @@ pub(super) struct Script<'a> {
     pub(super) args: &'a OverloadArgs,
     pub(super) seen: &'a Mutex<Seen>,
     /// The generator's own connection.
-    pub(super) fleet: &'a Coordination,
+    pub(super) fleet: &'a FleetStore,
     pub(super) sender: &'a Sender<'a>,
     pub(super) members: Members,
-    pub(super) brokers: &'a [Member],
+    pub(super) brokers: &'a [ClusterMember],
 }
 
 impl Script<'_> {
@@ -51,7 +51,7 @@ impl Script<'_> {
         sender.during(args.rate, Box::pin(self.kill_and_restart(nodes))).await?;
 
         run.enter("settle");
-        self.brokers.iter().filter_map(Member::pid).chain(nodes.pids()).for_each(nice::lower);
+        self.brokers.iter().filter_map(ClusterMember::pid).chain(nodes.pids()).for_each(nice::lower);
         self.backlog(Duration::ZERO).await;
         // The last requests of the restart would raise the rate that the recovery is compared with.
         let before = self.request_rate(args.lease_ttl / 3, "steady").await;

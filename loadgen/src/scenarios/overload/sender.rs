@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crewlet::api::error::ApiError;
+use crewlet::api_error::ApiError;
 use crewlet::client::{CallError, Client};
 use engine::env::Instant;
 use engine::tasks;

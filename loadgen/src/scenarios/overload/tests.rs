@@ -55,7 +55,7 @@ impl Story {
 
     fn log(&mut self, process: &str, second: u64, event: &str) {
         let at = self.clock.wall(self.at(second));
-        self.logs.add(&format!("loadgen starts {process}\n{at}  INFO crewlet::seats: {event}\n"), self.clock);
+        self.logs.add(&format!("loadgen starts {process}\n{at}  INFO crewlet_agents::seats: {event}\n"), self.clock);
     }
 
     fn messages(&mut self, phase: &str) -> &mut Messages {

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordproto::fault::Kind;
 use engine::env::Instant;
+use nodeproto::fault::Kind;
 
 use super::figures::{Figures, Messages, OVERLOAD, RECOVERED};
 use crate::harness::run::DRAIN;

@@ -123,7 +123,7 @@ async fn be_member(
 ) -> Result<(), Error> {
     let connect = || {
         let connect = engine::connect_to(group.access.clone()).on_callers_runtime();
-        connect.prefix(&group.prefix).node(format!("n{number:04}")).leases_only()
+        connect.prefix(&group.prefix).node(format!("n{number:04}"))
     };
     let connected = retry(&group.env, connect).await;
     let coordination = match connected {

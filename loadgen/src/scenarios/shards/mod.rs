@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::Args;
 use coordproto::slot::DUTIES;
 use engine::env::Instant;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -253,7 +253,7 @@ impl Scenario for Sharing {
         Sharing { run, args, ledger, steps: Mutex::default(), faults: Mutex::default() }
     }
 
-    async fn work(&self, target: &Target, _first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, _first: &NatsStore) -> Result<(), Unavailable> {
         let group = Arc::new(Group {
             env: self.run.env.clone(),
             access: target.access.clone(),

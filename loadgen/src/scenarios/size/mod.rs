@@ -26,7 +26,7 @@ use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engine::broker::Member;
+use engine::broker::ClusterMember;
 use engine::env::Env;
 use engine::tasks;
 use parking_lot::Mutex;
@@ -140,7 +140,7 @@ impl State {
 
 /// The brokers that this run has started.
 struct Brokers<'a> {
-    members: &'a [Member],
+    members: &'a [ClusterMember],
     asked: Members,
     /// The first part of the names of the fleet's buckets.
     prefix: &'a str,

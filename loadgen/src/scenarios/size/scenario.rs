@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use coordproto::answer::BadArgument;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -52,7 +52,7 @@ impl Size {
     async fn simulated(
         &self,
         target: &Target,
-        first: &Nats,
+        first: &NatsStore,
         brokers: Option<Brokers<'_>>,
     ) -> Result<Answer, Unavailable> {
         let open = async |client| if client == 0 { Ok(first.clone()) } else { target.store(client).await };
@@ -91,7 +91,7 @@ impl Scenario for Size {
         self.slos = slos.to_vec();
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let least = self.window() * PROOF;
         if let Some(given) = self.args.proof_time.filter(|given| *given < least) {
             let rule = format!("a proof takes at least {}", duration::format(least));

@@ -4,8 +4,8 @@ mod seeded;
 
 use engine::env::Env;
 use engine::store::Store;
-use engine::store::faulty::{Call, Fault, Faulty, Verb};
-use engine::store::memory::Memory;
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
+use engine::store::memory::MemoryStore;
 
 use super::fleet::Fleet;
 use super::*;
@@ -17,7 +17,7 @@ use crate::support::exit::Exit;
 const S: Duration = Duration::from_secs(1);
 
 /// Does what a run does, on a store that this function makes.
-async fn run<St: Store>(args: &str, store: impl FnOnce(Memory, Env) -> St) -> (Size, Answer) {
+async fn run<St: Store>(args: &str, store: impl FnOnce(MemoryStore, Env) -> St) -> (Size, Answer) {
     run_with(args, "renew.p99<50ms", None, store).await
 }
 
@@ -26,10 +26,10 @@ async fn run_with<St: Store>(
     args: &str,
     slo: &str,
     ends_after: Option<Duration>,
-    store: impl FnOnce(Memory, Env) -> St,
+    store: impl FnOnce(MemoryStore, Env) -> St,
 ) -> (Size, Answer) {
     let env = Env::seeded(42);
-    let store = store(Memory::new(env.clone()), env.clone());
+    let store = store(MemoryStore::new(env.clone()), env.clone());
     let mut size = Size::new(parse(args).unwrap(), simulated_run(&env));
     size.expect(&[slo.parse().unwrap()]);
     let run = size.run.clone();
@@ -65,9 +65,9 @@ fn simulated_run(env: &Env) -> Arc<Run> {
     run
 }
 
-fn slow(call: &Call<'_>) -> Fault {
+fn slow(call: &BucketCall<'_>) -> Fault {
     match call.verb {
-        Verb::Put if call.about.starts_with("seat.s") => Fault::Delay(S / 10),
+        BucketVerb::Put if call.about.starts_with("seat.s") => Fault::Delay(S / 10),
         _ => Fault::None,
     }
 }
@@ -79,7 +79,7 @@ async fn tries(stage: Stage, delay_ms: fn(u64) -> u64) -> (Arc<Run>, Vec<(StepVe
 
 async fn tries_with(args: &str, stage: Stage, delay_ms: fn(u64) -> u64) -> (Arc<Run>, Vec<(StepVerdict, u64)>) {
     let env = Env::seeded(42);
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
     let run = simulated_run(&env);
     let mut size = Size::new(parse(args).unwrap(), run.clone());
     size.expect(&["renew.p99<50ms".parse().unwrap()]);
@@ -142,7 +142,7 @@ async fn search_step_with_one_stall_holds_at_the_first_try() {
 
 #[tokio::test(start_paused = true)]
 async fn a_size_on_a_slow_store_does_not_fit() {
-    let (size, answer) = run("--seats 400 --load heartbeats", |memory, env| Faulty::new(memory, env, slow)).await;
+    let (size, answer) = run("--seats 400 --load heartbeats", |memory, env| FaultyStore::new(memory, env, slow)).await;
     let sizing = size.sizing();
     assert_eq!((answer, sizing.too_many, sizing.steps.len()), (Answer::DoesNotFit, Some(400), 1));
     let p99 = sizing.steps[0].renew.p99_ns.unwrap();
@@ -178,13 +178,13 @@ async fn interrupted_check_gives_no_answer() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_answers_within_their_level_count_as_answered() {
-    let delayed = |call: &Call<'_>| match slow(call) {
+    let delayed = |call: &BucketCall<'_>| match slow(call) {
         Fault::None => Fault::None,
         _ if call.bucket.ends_with("leases") => Fault::Delay(S * 19 / 10),
         _ => Fault::None,
     };
     let env = Env::seeded(42);
-    let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
+    let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
     let run = simulated_run(&env);
     let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
     assert!(fleet.resize(3_000).await.unwrap());
@@ -197,8 +197,10 @@ async fn slow_answers_within_their_level_count_as_answered() {
 
 #[tokio::test(start_paused = true)]
 async fn resize_when_too_slow_records_measurements() {
-    let delayed = |call: &Call<'_>| if call.about.starts_with("seat.s") { Fault::Delay(S * 2) } else { Fault::None };
-    let (size, answer) = run("--seats 400 --load heartbeats", |memory, env| Faulty::new(memory, env, delayed)).await;
+    let delayed =
+        |call: &BucketCall<'_>| if call.about.starts_with("seat.s") { Fault::Delay(S * 2) } else { Fault::None };
+    let (size, answer) =
+        run("--seats 400 --load heartbeats", |memory, env| FaultyStore::new(memory, env, delayed)).await;
     let step = &size.sizing().steps[0];
     assert_eq!((answer, &step.why[..]), (Answer::DoesNotFit, &["not all seats came up within 45s".to_owned()][..]));
     assert!(step.answers_per_second > 0.0, "{step:?}");
@@ -206,11 +208,11 @@ async fn resize_when_too_slow_records_measurements() {
 
 #[tokio::test(start_paused = true)]
 async fn size_with_a_founding_longer_than_a_lease_fits() {
-    let delayed = |call: &Call<'_>| match call.verb {
-        Verb::Put if call.bucket.ends_with("mailboxes") => Fault::Delay(S * 6 / 10),
+    let delayed = |call: &BucketCall<'_>| match call.verb {
+        BucketVerb::Put if call.bucket.ends_with("mailboxes") => Fault::Delay(S * 6 / 10),
         _ => Fault::None,
     };
-    let (size, answer) = run("--seats 300", |memory, env| Faulty::new(memory, env, delayed)).await;
+    let (size, answer) = run("--seats 300", |memory, env| FaultyStore::new(memory, env, delayed)).await;
     let steps = size.sizing().steps;
     assert!(answer == Answer::Fits && steps[0].start_ns > nanos(S * 60), "{steps:?}");
 }
@@ -233,8 +235,8 @@ async fn a_search_ends_below_the_limit_of_the_store() {
     let recent: Arc<Mutex<std::collections::VecDeque<engine::env::Instant>>> = Arc::default();
     let store = |memory, env: Env| {
         let clock = env.clone();
-        let limited = move |call: &Call<'_>| {
-            if call.verb != Verb::Put || !call.about.starts_with("seat.s") || !call.bucket.ends_with("leases") {
+        let limited = move |call: &BucketCall<'_>| {
+            if call.verb != BucketVerb::Put || !call.about.starts_with("seat.s") || !call.bucket.ends_with("leases") {
                 return Fault::None;
             }
             let (now, mut recent) = (clock.now(), recent.lock());
@@ -244,7 +246,7 @@ async fn a_search_ends_below_the_limit_of_the_store() {
             }
             if recent.len() > 3_300 { Fault::Delay(S / 5) } else { Fault::None }
         };
-        Faulty::new(memory, env, limited)
+        FaultyStore::new(memory, env, limited)
     };
     let (size, answer) = run("--load heartbeats", store).await;
     let sizing = size.sizing();
@@ -256,7 +258,7 @@ async fn a_search_ends_below_the_limit_of_the_store() {
 #[tokio::test(start_paused = true)]
 async fn fleet_that_shrinks_claims_no_seat_anew() {
     let env = Env::seeded(42);
-    let (store, run) = (Memory::new(env.clone()), simulated_run(&env));
+    let (store, run) = (MemoryStore::new(env.clone()), simulated_run(&env));
     let mut fleet = Fleet::new(&run, Load::Heartbeats, S * 15, async |_| Ok(store.clone()));
     assert!(fleet.resize(3_000).await.unwrap());
     let claims = run.recorder.all().scheduled;

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::ValueEnum;
-use coordproto::api::requests::ConsumerConfig;
-use engine::jetstream::Write;
+use coordproto::jetstream::requests::ConsumerConfig;
+use engine::jetstream::PublishOptions;
 use engine::store::Store;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use engine::tasks;
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -42,7 +42,7 @@ pub(crate) enum Leak {
 }
 
 /// Leaks until dropped. Returns only when the brokers refuse.
-pub(super) async fn leak(leaks: &[Leak], run: &Run, target: &Target, store: &Nats) -> Unavailable {
+pub(super) async fn leak(leaks: &[Leak], run: &Run, target: &Target, store: &NatsStore) -> Unavailable {
     if leaks.is_empty() {
         return std::future::pending().await;
     }
@@ -80,10 +80,11 @@ pub(super) async fn leak(leaks: &[Leak], run: &Run, target: &Target, store: &Nat
     }
 }
 
-async fn write(store: &Nats, bucket: &str, numbers: Range<u64>) {
+async fn write(store: &NatsStore, bucket: &str, numbers: Range<u64>) {
     let js = store.jetstream();
     let write = async |number: u64| {
-        let put = js.put(&format!("$KV.{bucket}.{number}"), Write::default(), Bytes::new(), js.deadline()).await;
+        let put =
+            js.put(&format!("$KV.{bucket}.{number}"), PublishOptions::default(), Bytes::new(), js.deadline()).await;
         put.map_or_else(|error| tracing::debug!(%error, "leak_not_made"), drop);
     };
     join_all(numbers.map(write)).await;

@@ -19,9 +19,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use engine::broker::Member;
+use engine::broker::ClusterMember;
 use engine::env::Instant;
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -145,7 +145,7 @@ impl Soak {
     }
 
     /// Samples the embedded brokers once a second.
-    async fn watch_brokers(&self, members: &[Member], asked: &Members) -> Infallible {
+    async fn watch_brokers(&self, members: &[ClusterMember], asked: &Members) -> Infallible {
         let env = &self.run.env;
         loop {
             let now = env.now();
@@ -182,7 +182,7 @@ impl Soak {
     async fn load(
         &self,
         target: &Target,
-        first: &Nats,
+        first: &NatsStore,
         brokers: LocalBoxFuture<'_, Infallible>,
     ) -> Result<(), Unavailable> {
         self.series.expect(GENERATOR, &OF_GENERATOR);
@@ -200,7 +200,7 @@ impl Soak {
     }
 
     /// Waits until all replicas of every stream are equal. Skips brokers that have ended.
-    async fn settle(&self, members: &[Member], asked: &Members) {
+    async fn settle(&self, members: &[ClusterMember], asked: &Members) {
         let env = &self.run.env;
         let until = env.now() + AT_REST;
         loop {
@@ -225,7 +225,7 @@ impl Soak {
     }
 }
 
-fn running(members: &[Member]) -> usize {
+fn running(members: &[ClusterMember]) -> usize {
     members.iter().filter(|member| member.is_running()).count()
 }
 
@@ -254,7 +254,7 @@ impl Scenario for Soak {
         Soak { claims: fleet.claims, fleet: Fleet::new(fleet, run.clone()), run, leaks: args.leak, series, differing }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let Some((members, system)) = target.members() else {
             self.series.expect(external::BROKERS, &OF_EXTERNAL_BROKERS);
             let buckets = Soak::buckets();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use engine::env::{Env, Instant};
-use engine::store::nats::Nats;
+use engine::store::nats::NatsStore;
 use rustix::time::{ClockId, clock_gettime};
 use serde::Serialize;
 use serde_json::Value;
@@ -201,7 +201,7 @@ impl Scenario for NodeSoak {
         soak
     }
 
-    async fn work(&self, _: &Target, _: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, _: &Target, _: &NatsStore) -> Result<(), Unavailable> {
         self.work_alone().await
     }
 

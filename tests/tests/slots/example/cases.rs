@@ -4,7 +4,7 @@ use super::greeting::Greeting;
 use super::greetings::{Greet, Greetings, greet};
 use engine::safe_default::OrSafeDefault;
 use engine::store::Store;
-use engine::store::faulty::{Fault, Faulty};
+use engine::store::faulty::{Fault, FaultyStore};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use tests::Fixture;
@@ -20,7 +20,7 @@ pub async fn a_newcomer_is_greeted_once<S: Store>(t: Fixture<S>) {
     let told = join_all((0..32).map(|_| greet(&g, &beta))).await;
     assert_eq!(told.into_iter().filter(|told| *told == Ok(Greet::Hello)).count(), 1);
 
-    let dark = Faulty::new(t.store.clone(), t.env.clone(), |_| Fault::DropRequest);
+    let dark = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::DropRequest);
     let dark = Greetings::open(&dark, &t.settings()).await.expect("opening never fails");
     let unanswered = greet(&dark, &greeting("gamma")).await;
     assert!(unanswered.as_ref().is_err_and(|error| error.unknown().is_some()));

@@ -3,7 +3,7 @@
 use super::GREETINGS;
 use coordproto::answer::BadArgument;
 use coordproto::key::Key;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
 use coordproto::record::named;
 use coordproto::slot::Slot;
 use jiff::Timestamp;
@@ -18,7 +18,7 @@ pub struct Greeting {
     pub at: Timestamp,
 }
 
-impl Keyed for Greeting {
+impl KeyedRecord for Greeting {
     const SLOT: &'static Slot = &GREETINGS;
 
     type Name<'a> = &'a str;

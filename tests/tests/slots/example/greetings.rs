@@ -3,7 +3,7 @@
 use super::greeting::Greeting;
 use coordproto::answer::{Error, Unknown};
 use engine::safe_default::SafeDefault;
-use engine::slots::table::{Create, Table};
+use engine::slots::table::{CreateAnswer, Table};
 use engine::store::Store;
 
 /// The greeted newcomers of a fleet.
@@ -33,7 +33,7 @@ impl SafeDefault for Greet {
 /// An empty or too long handle, before anything is sent. Unknown.
 pub async fn greet<S: Store>(greetings: &Greetings<S>, greeting: &Greeting) -> Result<Greet, Error> {
     Ok(match greetings.create(greeting).await? {
-        Create::Created(_) => Greet::Hello,
-        Create::Exists(_) => Greet::Silence,
+        CreateAnswer::Created(_) => Greet::Hello,
+        CreateAnswer::Exists(_) => Greet::Silence,
     })
 }

@@ -1,6 +1,6 @@
 //! Reads the reply of an MCP server over HTTP, within the limits of [`crate::message`].
 //!
-//! Tests: `engine/node/src/turn/tests/tools/http.rs`, and `engine/node/tests/node/limits/tools.rs`.
+//! Tests: `engine/node/agents/src/turn/tests/tools/http.rs`, and `engine/node/tests/node/limits/tools.rs`.
 
 use coordproto::input::json_text;
 use futures_util::{StreamExt, stream};

@@ -11,17 +11,17 @@ use engine::backoff::Backoff;
 use engine::env::Env;
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use nodeproto::api::events::{Row, Rows};
 use reqwest::header::{HeaderMap, HeaderValue};
 use serde::Deserialize;
 use serde_json::Value;
 use sse_stream::{Sse, SseStream};
 
-use crate::api::events::{Row, Rows};
-use crate::api::stream::Why;
 use crate::cli::client::{Client, CommandResult, Request};
 use crate::cli::exit::Exit;
 use crate::cli::output::{self, Answer, Output, cell, print, tell, time};
 use crate::http::stream::LAST_EVENT_ID;
+use crate::http::stream::replies::Why;
 
 /// After this silence, the node counts as lost. It sends a comment every few seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(15);

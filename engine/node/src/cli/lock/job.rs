@@ -11,6 +11,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use crewlet_state::support::group::this_program;
 use engine::env::Env;
 use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::process::{Pid, Signal};
@@ -21,7 +22,6 @@ use super::signals::{Signals, suffer};
 use super::tenure::Tenure;
 use super::tree::{self, Reach, Tree};
 use super::{TOKEN, guard};
-use crate::support::group::this_program;
 
 /// How often at least the lease is checked.
 const CHECK: Duration = Duration::from_millis(250);

@@ -5,19 +5,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crewlet_state::observe::log;
 use engine::env::{Env, Instant};
 use engine::tasks::{self, Task};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use jiff::Timestamp;
+use nodeproto::api::leases::{AcquireLease, HeldLease, LeaseProof, ReleasedLease};
 use tokio::sync::watch;
 
 use super::{Failed, HELD, NOT_STARTED, UNKNOWN};
-use crate::api::leases::{AcquireLease, HeldLease, LeaseProof, ReleasedLease};
 use crate::cli::USAGE;
 use crate::cli::output::cell;
 use crate::client::leases::{ANSWER_WITHIN, Kind, Nodes, Reply, Trouble};
 use crate::http::services::leases::new_secret;
-use crate::observe::log;
 
 /// The longest wait of one request. A node that hangs delays the next node by this time.
 const WAIT_EACH: Duration = Duration::from_secs(10);

@@ -4,9 +4,9 @@
 
 use std::collections::HashSet;
 
-use coordproto::company::Problem;
-use coordproto::expected::{self, Expected};
 use coordproto::input;
+use nodeproto::company::Problem;
+use nodeproto::expected::{self, Expected};
 use serde_json::{Map, Value};
 
 use super::places::{self, Finding};

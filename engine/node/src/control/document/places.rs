@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 use std::fmt::{self, Write};
 
-use coordproto::company::Problem;
-use coordproto::expected::push_key;
+use nodeproto::company::Problem;
+use nodeproto::expected::push_key;
 use serde::Serialize;
 
 use super::tree::{Flaw, Id, Tree, View};

@@ -6,8 +6,8 @@
 use std::fmt::Write;
 use std::ops::Range;
 
-use coordproto::expected::push_key;
 use coordproto::input::bytes;
+use nodeproto::expected::push_key;
 
 use super::{DEPTH_MAX, DUPLICATE, FLAWS_MAX, TEXT_BYTES_MAX};
 

@@ -5,8 +5,8 @@
 use std::collections::HashSet;
 use std::fmt::Write;
 
-use coordproto::expected::{Expected, Kind, push_key};
-use coordproto::input::{self, Invalid};
+use coordproto::input::{self, InvalidInput};
+use nodeproto::expected::{Expected, Kind, push_key};
 use serde_json::{Map, Number, Value};
 
 use super::FLAWS_MAX;
@@ -174,7 +174,7 @@ fn stray_at_the_edge(text: &str) -> Option<&'static str> {
 }
 
 /// `None` leaves the scalar to the document's rules, which name the range.
-fn count(text: &str, style: Style, is_seconds: bool) -> Result<Option<u64>, Invalid> {
+fn count(text: &str, style: Style, is_seconds: bool) -> Result<Option<u64>, InvalidInput> {
     if text.len() > NUMBER_BYTES_MAX || text.contains("${") {
         return Ok(None);
     }

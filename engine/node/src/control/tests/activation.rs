@@ -1,6 +1,6 @@
 //! Activations, adoption and the polls that find them.
 
-use engine::store::faulty::Verb;
+use engine::store::faulty::BucketVerb;
 
 use super::*;
 
@@ -46,7 +46,8 @@ fn overtake(fleet: &Fleet, other: &Node) -> Arc<Mutex<Option<Activated>>> {
     let (second, other) = (Arc::new(Mutex::new(None)), other.control.clone());
     let won = second.clone();
     fleet.store.choose(move |call| {
-        let begins = call.verb == Verb::Put && call.about.starts_with("body.") && std::mem::take(&mut *armed.lock());
+        let begins =
+            call.verb == BucketVerb::Put && call.about.starts_with("body.") && std::mem::take(&mut *armed.lock());
         if begins {
             let (won, other) = (won.clone(), other.clone());
             tasks::detach(async move { *won.lock() = Some(other.activate(change("winner")).await.unwrap()) });
@@ -130,7 +131,7 @@ async fn node_polls_at_jittered_intervals() {
     let reads = Arc::new(Mutex::new(Vec::new()));
     let (seen, env) = (reads.clone(), fleet.env.clone());
     fleet.store.choose(move |call| {
-        if call.verb == Verb::Read && call.about == "pointer" {
+        if call.verb == BucketVerb::Read && call.about == "pointer" {
             seen.lock().push(env.now());
         }
         Fault::None
@@ -182,7 +183,7 @@ async fn own_revision_that_disagrees_is_realigned() {
     fleet.env.sleep(SOON).await;
     let own = node.local().active().await.unwrap().unwrap();
     assert_eq!(own.revision, second.revision);
-    let wrong = crate::local::Active { revision: first.revision, ..own.clone() };
+    let wrong = crewlet_state::database::Active { revision: first.revision, ..own.clone() };
     node.local().set_active(&wrong).await.unwrap();
     fleet.env.sleep(Duration::from_secs(19)).await;
     assert_eq!(node.local().active().await.unwrap(), Some(own));
@@ -234,7 +235,7 @@ async fn new_field_is_refused_until_every_node_knows_it() {
     let document = json!({"name": "two", "roles": {"ada": {"tools": []}}});
     let refused = new.control.activate(changed(document.clone())).await.unwrap_err();
     assert_eq!(refused.to_string(), "the document needs a newer build than that of n2");
-    old._presence.describe(knows(coordproto::company::VERSION)).await.unwrap();
+    old._presence.describe(knows(nodeproto::company::VERSION)).await.unwrap();
     new.control.activate(changed(document)).await.unwrap();
 }
 
@@ -272,7 +273,7 @@ async fn activation_after_a_restored_store_reaches_every_node() {
         (lost.revision, lost.epoch) = ("cfg-lost".to_owned(), lost.epoch + 1000);
         lost.activated_at += jiff::SignedDuration::from_millis(1);
         shared.note_pointer(Some(&lost));
-        shared.track(coordproto::posture::track::Event::Applied(lost.epoch));
+        shared.track(nodeproto::posture::track::Event::Applied(lost.epoch));
         let mut state = shared.state.lock();
         let report = state.report.as_mut().unwrap();
         (report.revision, report.epoch) = (lost.revision, lost.epoch);

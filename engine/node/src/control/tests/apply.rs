@@ -54,7 +54,7 @@ async fn refusal_changes_nothing_and_names_the_stages_that_were_done() {
 #[tokio::test(start_paused = true)]
 async fn revision_that_cannot_be_opened_is_reported_before_any_stage() {
     let fleet = Fleet::new();
-    let key = |id: &str, byte: u8| crate::seal::Key {
+    let key = |id: &str, byte: u8| crewlet_state::seal::Key {
         id: id.to_owned(),
         material: base64_simd::STANDARD.encode_to_string([byte; 32]).into(),
     };
@@ -80,7 +80,7 @@ async fn long_error_is_cut_in_the_status_and_kept_in_the_event() {
     *node.build.does.lock() = Does::Fails(LONG);
     node.apply("one").await;
     fleet.env.sleep(SOON).await;
-    let status = crate::plane::on!(&node.control.deps().plane, store => store.status().fleet().await).unwrap();
+    let status = node.control.deps().fleet_store.status().fleet().await.unwrap();
     let error = &status.nodes[0].report.error;
     assert!(error.len() <= 2000 && error.ends_with(CUT));
     let event = &node.events("config_revision_applied").await[0];
@@ -95,15 +95,15 @@ async fn status_is_written_again_at_every_interval() {
     let activated = node.apply("one").await;
     for _ in 0..10 {
         fleet.env.sleep(Duration::from_secs(18)).await;
-        let status = crate::plane::on!(&node.control.deps().plane, store => store.status().fleet().await).unwrap();
+        let status = node.control.deps().fleet_store.status().fleet().await.unwrap();
         let row = &status.nodes[0];
         assert_eq!((row.report.epoch, row.report.status), (activated.epoch, ApplyStatus::Ok));
         assert!(row.reported_at.duration_until(status.clock).as_secs() <= 18);
     }
-    let plane = node.control.deps().plane.clone();
+    let fleet_store = node.control.deps().fleet_store.clone();
     node.end().await;
     fleet.env.sleep(Duration::from_secs(61)).await;
-    let status = crate::plane::on!(&plane, store => store.status().fleet().await).unwrap();
+    let status = fleet_store.status().fleet().await.unwrap();
     assert_eq!(status.nodes, [], "a node that ended is forgotten");
 }
 
@@ -241,13 +241,13 @@ async fn node_that_was_alone_fetches_missed_events_when_it_hears_a_peer() {
     two.announce_data_role().await;
     let timestamp = fleet.env.wall();
     let event = |id: &str| {
-        coordproto::events::Event::new(id.into(), "t".into(), "n2".into(), timestamp, false, String::new(), json!({}))
+        nodeproto::events::Event::new(id.into(), "t".into(), "n2".into(), timestamp, false, String::new(), json!({}))
     };
     two.control.deps().events("n2").store(event("missed")).await;
     fleet.env.sleep(Duration::from_secs(60)).await;
     assert_eq!(one.events("t").await, []);
     let new = serde_json::to_vec(&event("new")).unwrap();
-    two.control.deps().plane.broadcast().send("events", new.into()).await.unwrap();
+    two.control.deps().fleet_store.broadcast().send("events", new.into()).await.unwrap();
     fleet.env.sleep(Duration::from_secs(5)).await;
     assert_eq!(one.events("t").await.len(), 2);
 }
@@ -259,7 +259,7 @@ async fn old_events_are_deleted_daily() {
     node.control.polled().await;
     let timestamp = fleet.env.wall() - jiff::SignedDuration::from_hours(90 * 24 + 1);
     let (id, kind, source, summary) = ("evt-1".into(), "old".into(), "n1".into(), String::new());
-    let row = crate::local::EventRow { id, kind, source, timestamp, failed: false, summary };
+    let row = crewlet_state::database::EventRow { id, kind, source, timestamp, failed: false, summary };
     node.local().record_event(&Event { row, payload: Value::Null }).await.unwrap();
     fleet.env.sleep(Duration::from_secs(23 * 3600)).await;
     assert_eq!(node.events("old").await.len(), 1);

@@ -1,13 +1,13 @@
 //! What a node starts with, alone and beside a fleet.
 
-use engine::store::faulty::Verb;
+use crewlet_state::database::{Active, BootstrapSecret, Revision};
+use engine::store::faulty::BucketVerb;
 use futures_util::future::join;
 
 use super::secrets::ring;
 use super::*;
 use crate::control::Seed;
 use crate::control::document::Format;
-use crate::local::{Active, BootstrapSecret, Revision};
 
 const SOON: Duration = Duration::from_secs(2);
 
@@ -151,7 +151,7 @@ async fn apply_that_an_orderly_stop_ended_does_not_count() {
 
 /// Writes a revision into the data of a stopped node, as its own active one.
 async fn import(fleet: &Fleet, node: &str, name: &str, at: jiff::Timestamp) {
-    let local = Local::open(&fleet.dir.path().join(node), fleet.env.clone()).await.unwrap();
+    let local = Database::open(&fleet.dir.path().join(node), fleet.env.clone()).await.unwrap();
     let content = crate::control::document::Content::new("an import", &company(name));
     let revision = Revision {
         id: format!("cfg-{name}"),
@@ -208,14 +208,14 @@ async fn last_good_revision_is_served_also_when_epochs_begin_anew() {
 #[tokio::test(start_paused = true)]
 async fn company_file_and_secrets_are_offered_until_the_store_answers() {
     let fleet = Fleet::new();
-    let local = Local::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
+    let local = Database::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
     let sealed = ring().seal("secret:KEY", b"value").unwrap();
     let (author, updated_at) = ("ada".to_owned(), fleet.env.wall());
     local.put_secret(BootstrapSecret { name: "KEY".into(), author, updated_at, sealed }).await.unwrap();
     local.close().await;
     for (bucket, moved) in [("_secrets", 0), ("config", 1)] {
         fleet.store.choose(move |call| match call.verb {
-            Verb::Put if call.bucket.ends_with(bucket) => Fault::DropRequest,
+            BucketVerb::Put if call.bucket.ends_with(bucket) => Fault::DropRequest,
             _ => Fault::None,
         });
         let node = fleet.node_with("n1", |options| options.seed = seed("one", false), ring()).await;
@@ -257,7 +257,7 @@ async fn secret_of_a_stopped_node_moves_to_the_fleet_but_not_over_a_newer_one() 
     let node = fleet.node_with("n1", |_| {}, ring()).await;
     node.control.set_secret("NEWER", b"fleet", &author).await.unwrap();
     let before = fleet.env.wall() - jiff::SignedDuration::from_hours(1);
-    let local = Local::open(&fleet.dir.path().join("n2"), fleet.env.clone()).await.unwrap();
+    let local = Database::open(&fleet.dir.path().join("n2"), fleet.env.clone()).await.unwrap();
     for name in ["NEWER", "NEW"] {
         let sealed = ring().seal(&format!("secret:{name}"), b"local").unwrap();
         let secret = BootstrapSecret { name: name.into(), author: "alan".into(), updated_at: before, sealed };
@@ -277,14 +277,14 @@ async fn secret_of_a_stopped_node_moves_to_the_fleet_but_not_over_a_newer_one() 
 async fn secret_set_while_a_node_moves_its_own_stays() {
     let fleet = Fleet::new();
     let other = fleet.node_with("n1", |_| {}, ring()).await;
-    let local = Local::open(&fleet.dir.path().join("n2"), fleet.env.clone()).await.unwrap();
+    let local = Database::open(&fleet.dir.path().join("n2"), fleet.env.clone()).await.unwrap();
     let sealed = ring().seal("secret:KEY", b"old").unwrap();
     let updated_at = "2026-01-02T03:04:05Z".parse().unwrap();
     let author = "ada".to_owned();
     local.put_secret(BootstrapSecret { name: "KEY".into(), author, updated_at, sealed }).await.unwrap();
     local.close().await;
     fleet.store.choose(|call| match call.verb {
-        Verb::Put if call.bucket.ends_with("_secrets") => Fault::Delay(Duration::from_millis(200)),
+        BucketVerb::Put if call.bucket.ends_with("_secrets") => Fault::Delay(Duration::from_millis(200)),
         _ => Fault::None,
     });
     let author = Author { name: "ada".into(), kind: AuthorKind::Operator };
@@ -307,10 +307,10 @@ async fn secret_that_does_not_open_stays_with_the_node() {
     let fleet = Fleet::new();
     let author = Author { name: "ada".into(), kind: AuthorKind::Operator };
     let material = base64_simd::STANDARD.encode_to_string([9; 32]).into();
-    let lost = Keyring::new(&[crate::seal::Key { id: "lost".into(), material }], None).unwrap();
+    let lost = Keyring::new(&[crewlet_state::seal::Key { id: "lost".into(), material }], None).unwrap();
     let other = fleet.node_with("n1", |_| {}, ring()).await;
     other.control.set_secret("KEY", b"works", &author).await.unwrap();
-    let local = Local::open(&fleet.dir.path().join("n2"), fleet.env.clone()).await.unwrap();
+    let local = Database::open(&fleet.dir.path().join("n2"), fleet.env.clone()).await.unwrap();
     let sealed = lost.seal("secret:KEY", b"newer").unwrap();
     let updated_at = fleet.env.wall() + jiff::SignedDuration::from_secs(1);
     local.put_secret(BootstrapSecret { name: "KEY".into(), author: "ada".into(), updated_at, sealed }).await.unwrap();

@@ -2,14 +2,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use coordproto::posture::Timing;
 use futures_util::FutureExt;
+use nodeproto::posture::Timing;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 
 use super::*;
-use crate::plane::on;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -136,7 +135,7 @@ async fn carry(mut node: TcpStream, broker: &str, mut way: watch::Receiver<Way>)
 #[tokio::test]
 async fn turn_after_a_cut_from_a_real_broker_has_the_newest_company() {
     let (env, dir) = (Env::system(), tempfile::tempdir().unwrap());
-    let embedded = engine::embedded().leases_only().await.unwrap();
+    let embedded = engine::embedded().await.unwrap();
     let url = embedded.embedded_url().unwrap();
     let fleet = testing::connect(&url, "n1", testing::TTL).await;
     let broker = url.rsplit(['@', '/']).next().unwrap().to_owned();
@@ -149,10 +148,10 @@ async fn turn_after_a_cut_from_a_real_broker_has_the_newest_company() {
             connections.push(tasks::spawn(async move { carry(node, &broker, way).await }));
         }
     });
-    let start = async |name: &str, store: testing::Joined| {
-        let local = Local::open(&dir.path().join(name), env.clone()).await.unwrap();
+    let start = async |name: &str, store: crewlet_state::fleet_store::FleetStore| {
+        let local = Database::open(&dir.path().join(name), env.clone()).await.unwrap();
         let (keyring, runtime) = (Keyring::default(), Runtime::default());
-        let deps = Dependencies { env: env.clone(), plane: Plane::Test(store), local, keyring, runtime };
+        let deps = Dependencies { env: env.clone(), fleet_store: store, local, keyring, runtime };
         // No regular poll comes during the test.
         let options = Options { timing: Timing { interval: 60 * MINUTE }, ..Options::new(name) };
         let (reconciler, control) = crate::control::new(deps, options);
@@ -163,7 +162,7 @@ async fn turn_after_a_cut_from_a_real_broker_has_the_newest_company() {
     let (other, _running) = start("n1", fleet).await;
     other.activate(change("one")).await.unwrap();
     let (node, _running) = start("n2", testing::connect(&url, "n2", testing::TTL).await).await;
-    let Dependencies { plane, runtime, .. } = node.deps();
+    let Dependencies { fleet_store, runtime, .. } = node.deps();
     let serves = || runtime.current().unwrap().company.name.clone();
 
     for (state, name) in [(Way::Cut, "two"), (Way::Silent, "three")] {
@@ -171,7 +170,7 @@ async fn turn_after_a_cut_from_a_real_broker_has_the_newest_company() {
         way.send_replace(state);
         other.activate(change("between")).await.unwrap();
         other.activate(change(name)).await.unwrap();
-        on!(plane, store => store.secrets().get("any").await).expect_err("the node is cut off");
+        fleet_store.secrets().get("any").await.expect_err("the node is cut off");
         way.send_replace(Way::Open);
         assert_eq!(serves(), before);
         env.within(env.now() + MINUTE, runtime.confirmed()).await.expect("the node confirms its company");

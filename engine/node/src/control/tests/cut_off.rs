@@ -1,6 +1,6 @@
 //! A cut-off leader of the secrets' bucket hides no secret from a caller that acts on its absence.
 
-use engine::store::faulty::Verb;
+use engine::store::faulty::BucketVerb;
 
 use super::rekey::ring;
 use super::*;
@@ -16,15 +16,15 @@ async fn set_secret(node: &Node) {
 fn cut_off(fleet: &Fleet) {
     let mut stale_left = usize::MAX;
     fleet.store.choose(move |call| match (call.bucket, call.verb) {
-        ("t_secrets", Verb::Put) => {
+        ("t_secrets", BucketVerb::Put) => {
             stale_left = 1;
             Fault::None
         }
-        ("t_secrets", Verb::Index) if stale_left > 0 => {
+        ("t_secrets", BucketVerb::Index) if stale_left > 0 => {
             stale_left -= 1;
             Fault::Stale
         }
-        ("t_secrets", Verb::KeyScan) => Fault::Split(0),
+        ("t_secrets", BucketVerb::KeyScan) => Fault::Split(0),
         _ => Fault::None,
     });
 }
@@ -72,9 +72,9 @@ async fn stop_check_with_a_cut_off_leader_names_the_secret() {
 #[tokio::test(start_paused = true)]
 async fn report_without_a_quorum_is_unknown_although_the_store_answers() {
     let node = Fleet::new().node("n1").await;
-    let faults = crate::observe::faults::Faults::new(node.control.deps().env.clone());
-    let report = async || crate::status::fleet::report((&node.control).into(), &faults, false).await;
+    let faults = crewlet_state::observe::faults::Faults::new(node.control.deps().env.clone());
+    let report = async || crewlet_cluster::status::fleet::report((&node.control).into(), &faults, false).await;
     assert_eq!(report().await.unwrap().fleet.this_node, "n1");
-    faults.raise(coordproto::fault::Kind::NoQuorum, "", "");
+    faults.raise(nodeproto::fault::Kind::NoQuorum, "", "");
     assert!(matches!(report().await, Err(engine::Error::Unknown(_))));
 }

@@ -1,7 +1,8 @@
 //! What the history says about each revision, and where an undo returns to.
 
+use nodeproto::api::config::Row;
+
 use super::*;
-use crate::api::config::Row;
 use crate::control::{active_rollout, verbs, with_fates};
 
 impl Node {

@@ -1,6 +1,6 @@
 //! What was changed while a node was stopped reaches the fleet at its start.
 
-use engine::store::faulty::Verb;
+use engine::store::faulty::BucketVerb;
 
 use super::*;
 use crate::control::Offline;
@@ -10,11 +10,11 @@ async fn import_into_a_stopped_node_is_active_after_its_start() {
     let fleet = Fleet::new();
     let ring = || {
         let material = base64_simd::STANDARD.encode_to_string([1; 32]).into();
-        Keyring::new(&[crate::seal::Key { id: "k1".into(), material }], None).unwrap()
+        Keyring::new(&[crewlet_state::seal::Key { id: "k1".into(), material }], None).unwrap()
     };
     let author = Author { name: "grace".into(), kind: AuthorKind::Operator };
     let open = async || {
-        let local = Local::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
+        let local = Database::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
         Offline { env: fleet.env.clone(), local, keyring: ring() }
     };
     let offline = open().await;
@@ -30,7 +30,7 @@ async fn import_into_a_stopped_node_is_active_after_its_start() {
     let other = fleet.node_with("n2", |_| {}, ring()).await;
     other.control.polled().await;
     fleet.store.choose(|call| match call.verb {
-        Verb::Put if call.bucket.ends_with("_secrets") => Fault::Delay(Duration::from_secs(1)),
+        BucketVerb::Put if call.bucket.ends_with("_secrets") => Fault::Delay(Duration::from_secs(1)),
         _ => Fault::None,
     });
     let node = fleet.node_with("n1", |_| {}, ring()).await;
@@ -51,14 +51,14 @@ async fn import_is_later_than_an_activation_by_a_faster_clock() {
     node.apply("one").await;
     let shared = &node.control.0;
     let target = node.control.target().unwrap();
-    let proposal = coordproto::record::config::Proposal::new(&*target.revision, target.origin.clone());
+    let proposal = coordproto::record::config::ActivationProposal::new(&*target.revision, target.origin.clone());
     let body = shared.open_active(&target).await.unwrap().body;
     let at = fleet.env.wall() + jiff::SignedDuration::from_hours(1);
     let first = shared.move_and_announce(&proposal, body, at, "", "n1").await.unwrap();
     fleet.converged(&[&node], first.epoch).await;
     fleet.env.sleep(Duration::from_secs(2)).await;
     node.end().await;
-    let local = Local::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
+    let local = Database::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
     let offline = Offline { env: fleet.env.clone(), local, keyring: Keyring::default() };
     let author = Author { name: "grace".into(), kind: AuthorKind::Operator };
     offline.import(company("two"), "", author).await.unwrap();
@@ -83,7 +83,7 @@ async fn import_that_removes_seats_unknown_to_its_node_needs_consent() {
         other.control.activate(grow).await.unwrap();
         fleet.env.sleep(Duration::from_secs(2)).await;
 
-        let local = Local::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
+        let local = Database::open(&fleet.dir.path().join("n1"), fleet.env.clone()).await.unwrap();
         let offline = Offline { env: fleet.env.clone(), local, keyring: Keyring::default() };
         let author = Author { name: "grace".into(), kind: AuthorKind::Operator };
         offline.import_guarded(with_seats("old", seats), "", author.clone()).await.unwrap();

@@ -1,7 +1,8 @@
 //! Which nodes may hold a seat.
 
+use nodeproto::api::seats::Eligibility;
+
 use super::*;
-use crate::api::seats::Eligibility;
 
 #[tokio::test(start_paused = true)]
 async fn each_node_says_whether_it_may_hold_a_seat_and_why() {

@@ -1,12 +1,12 @@
 //! A secret that the company uses is deleted.
 
-use coordproto::fault::Kind;
+use crewlet_state::observe::faults::Faults;
+use nodeproto::api::node::MayStop;
+use nodeproto::fault::Kind;
 
 use super::rekey::ring;
 use super::*;
-use crate::api::node::MayStop;
 use crate::control::{SecretError, activation_warnings, watch_references};
-use crate::observe::faults::Faults;
 
 const FIELD: &str = "providers.main.api_keys[0]";
 

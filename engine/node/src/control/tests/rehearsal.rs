@@ -1,7 +1,8 @@
 //! Every node tries a document before it is activated.
 
+use nodeproto::api::config::Verdict;
+
 use super::*;
-use crate::api::config::Verdict;
 use crate::control::Outcome;
 
 #[tokio::test(start_paused = true)]
@@ -114,7 +115,7 @@ async fn silent_node_is_only_a_warning_if_it_has_made_its_own_id() {
     let fleet = Fleet::new();
     let node = fleet.node("n1").await;
     node.control.polled().await;
-    let id = coordproto::presence::transient_id("pool", 1);
+    let id = coordproto::record::hints::transient_id("pool", 1);
     let _killed = fleet.presence(&id, json!({"key_ids": []})).await;
     let rehearsed = node.control.rehearse(&company("one")).await.unwrap();
     assert_eq!(rehearsed.rehearsal.outcome(), Outcome::Passed);

@@ -1,11 +1,11 @@
 //! A new key replaces an old one everywhere, without an apply.
 
-use engine::store::faulty::Verb;
+use crewlet_state::seal::{Key, sealed_with};
+use engine::store::faulty::BucketVerb;
+use nodeproto::api::config::Verdict;
 
 use super::*;
-use crate::api::config::Verdict;
 use crate::control::SecretError;
-use crate::seal::{Key, sealed_with};
 
 /// Keys of which the last one seals.
 pub(super) fn ring(ids: &[&str]) -> Keyring {
@@ -89,7 +89,8 @@ async fn rekey_keeps_a_newer_secret() {
     node.control.polled().await;
     let delayed = Mutex::new(false);
     fleet.store.choose(move |call| {
-        let is_first = call.verb == Verb::Put && call.about == "KEY" && !std::mem::replace(&mut *delayed.lock(), true);
+        let is_first =
+            call.verb == BucketVerb::Put && call.about == "KEY" && !std::mem::replace(&mut *delayed.lock(), true);
         if is_first { Fault::Delay(Duration::from_secs(1)) } else { Fault::None }
     });
     let set = async {

@@ -1,11 +1,11 @@
 //! What stays of earlier revisions, and what a node does with those from before the limits.
 
+use crewlet_state::database::Revision;
 use jiff::Timestamp;
+use nodeproto::api::config::Verdict;
 
 use super::super::document::Content;
 use super::*;
-use crate::api::config::Verdict;
-use crate::local::Revision;
 
 /// Stores a revision as a release without limits and retention did.
 async fn store_old(node: &Node, id: &str, body: bytes::Bytes) {

@@ -4,8 +4,9 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use nodeproto::api::config::Verdict;
+
 use super::*;
-use crate::api::config::Verdict;
 use crate::control::Outcome;
 
 fn large(seats: usize, role: impl Fn(usize) -> Value) -> Value {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::*;
 use crate::duties::{Parts, schedule};
-use crate::plane::on;
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -32,9 +31,9 @@ async fn sent(fleet: &Fleet, node: &Node) -> Vec<String> {
         schedule::run(&parts).await;
     });
     fleet.env.sleep(3 * MINUTE).await;
-    let (plane, mut sent) = (&node.control.deps().plane, Vec::new());
-    for seat in on!(plane, store => store.inbox().seats_waiting().await).unwrap() {
-        let rows = on!(plane, store => store.inbox().waiting(&seat, 10).await).unwrap();
+    let (fleet_store, mut sent) = (&node.control.deps().fleet_store, Vec::new());
+    for seat in fleet_store.inbox().seats_waiting().await.unwrap() {
+        let rows = fleet_store.inbox().waiting(&seat, 10).await.unwrap();
         sent.extend(rows.iter().map(|_| seat.clone()));
     }
     sent

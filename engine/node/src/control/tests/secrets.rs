@@ -4,7 +4,7 @@ use super::*;
 
 pub(super) fn ring() -> Keyring {
     let material = base64_simd::STANDARD.encode_to_string([1; 32]).into();
-    Keyring::new(&[crate::seal::Key { id: "k1".into(), material }], None).unwrap()
+    Keyring::new(&[crewlet_state::seal::Key { id: "k1".into(), material }], None).unwrap()
 }
 
 fn provider() -> Value {

@@ -1,8 +1,9 @@
 //! Whether a node may stop.
 
+use nodeproto::api::node::MayStop;
+
 use super::rekey::ring;
 use super::*;
-use crate::api::node::MayStop;
 
 #[tokio::test(start_paused = true)]
 async fn node_may_stop_when_others_have_its_seats_keys_and_records() {

@@ -1,6 +1,6 @@
 //! Undo, on request and without a confirmation.
 
-use engine::store::faulty::Verb;
+use engine::store::faulty::BucketVerb;
 use futures_util::future::join;
 
 use super::*;
@@ -81,7 +81,7 @@ async fn trials_at_once_are_each_undone_to_the_revision_before() {
     let nodes = [fleet.node("n1").await, fleet.node("n2").await];
     nodes[0].apply("one").await;
     fleet.store.choose(|call| match call.verb {
-        Verb::Put => Fault::Delay(Duration::from_millis(5)),
+        BucketVerb::Put => Fault::Delay(Duration::from_millis(5)),
         _ => Fault::None,
     });
     let both = join(nodes[0].control.activate(on_trial("two")), nodes[1].control.activate(on_trial("three"))).await;
@@ -99,7 +99,7 @@ async fn trial_that_a_stale_leader_hides_is_found_later() {
     let (one, two) = (fleet.node("n1").await, fleet.node("n2").await);
     one.apply("one").await;
     fleet.store.choose(|call| match call.verb {
-        Verb::Read if call.about.contains("trial") => Fault::Before,
+        BucketVerb::Read if call.about.contains("trial") => Fault::Before,
         _ => Fault::None,
     });
     one.control.activate(on_trial("two")).await.unwrap();
@@ -117,7 +117,7 @@ async fn undo_is_marked_while_its_cleanup_takes_long() {
     node.apply("one").await;
     let second = node.apply("two").await;
     fleet.store.choose(|call| match call.verb {
-        Verb::Index if call.about.contains("kept") => Fault::Delay(Duration::from_secs(3)),
+        BucketVerb::Index if call.about.contains("kept") => Fault::Delay(Duration::from_secs(3)),
         _ => Fault::None,
     });
     let progress = async {

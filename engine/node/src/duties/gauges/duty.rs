@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::posture::gate::Work;
-use coordproto::presence::Presence;
+use crewlet_state::fleet_store::duty::Rule;
+use crewlet_state::support::race::unless;
 use futures_util::future::BoxFuture;
+use nodeproto::posture::gate::Work;
+use nodeproto::presence::Presence;
 
 use super::{Parts, export};
-use crate::plane::duty::Rule;
-use crate::plane::on;
-use crate::support::race::unless;
 
 const DUTY: &str = "worker:gauges";
 
@@ -35,7 +34,7 @@ struct Gauges<'a> {
 
 impl Rule for Gauges<'_> {
     fn lease(&self) -> (&'static str, Duration) {
-        (DUTY, on!(&self.parts.plane, store => store.lease_ttl()))
+        (DUTY, self.parts.fleet_store.lease_ttl())
     }
 
     async fn wanted(&mut self) {
@@ -83,7 +82,7 @@ async fn leaves_it_to_a_member(parts: &Parts) -> Option<bool> {
         let is_member = about.brokers.as_ref().is_some_and(|members| members.contains(id));
         is_member && about.api_address.is_some() && about.draining != Some(true)
     };
-    match parts.plane.nodes().await {
+    match parts.fleet_store.nodes().await {
         Ok(nodes) => Some(nodes.iter().any(can_export)),
         Err(error) => {
             tracing::debug!(%error, "nodes_not_listed");
@@ -107,7 +106,7 @@ fn hold(parts: &Parts) -> BoxFuture<'_, ()> {
 }
 
 async fn send(parts: &Parts, message: &'static [u8]) {
-    if let Err(unknown) = parts.plane.broadcast().send(SUBJECT, Bytes::from_static(message)).await {
+    if let Err(unknown) = parts.fleet_store.broadcast().send(SUBJECT, Bytes::from_static(message)).await {
         tracing::debug!(%unknown, "gauges_message_lost");
     }
 }
@@ -119,11 +118,11 @@ async fn until_silent(parts: &Parts) -> bool {
     // Nodes that shed ask last. The jitter keeps a large fleet from asking all at once.
     let after = |wait: Duration| {
         let wait = if parts.sheds() { wait.max(round) } else { wait };
-        env.now() + parts.plane.bursts().align(wait + env.jitter(wait.min(round / 3)))
+        env.now() + parts.fleet_store.bursts().align(wait + env.jitter(wait.min(round / 3)))
     };
     let mut ask_at = after(round / 3);
     let mut has_heard = false;
-    match parts.plane.broadcast().listen(SUBJECT).await {
+    match parts.fleet_store.broadcast().listen(SUBJECT).await {
         Ok(mut messages) => {
             while let Ok(Some(message)) = env.within(ask_at, messages.next()).await {
                 let is_held = message.payload != RELEASED;

@@ -6,23 +6,23 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use coordproto::fault::{Fault, Kind};
-use coordproto::presence::Presence;
-use coordproto::record::delivery::RECORDS_MAX;
 use coordproto::slot::{INBOX, Slot};
+use crewlet_cluster::status::margin::{Survey, survey};
+use crewlet_cluster::status::store;
+use crewlet_state::fleet_store::{FleetStore, Nodes};
+use crewlet_state::observe::metrics::fleet::{
+    BUCKET_BYTES, BUCKET_FILL, BUCKET_RECORDS, MEMBERS, MEMBERS_MAY_FAIL, MEMBERS_REACHABLE, REPLICAS_BEHIND,
+};
 use engine::env::Instant;
 use engine::store::nats::BucketSize;
+use nodeproto::fault::{Fault, Kind};
+use nodeproto::presence::Presence;
+use nodeproto::record::delivery::RECORDS_MAX;
 use tokio::sync::watch;
 
 use super::Parts;
 use super::readings::{Readings, Sample, Topic};
 use super::seats::Present;
-use crate::observe::metrics::fleet::{
-    BUCKET_BYTES, BUCKET_FILL, BUCKET_RECORDS, MEMBERS, MEMBERS_MAY_FAIL, MEMBERS_REACHABLE, REPLICAS_BEHIND,
-};
-use crate::plane::{Nodes, Plane, on};
-use crate::status::margin::{Survey, survey};
-use crate::status::store;
 
 /// How many rounds a sound survey serves at most.
 const ROUNDS_KEPT: u32 = 40;
@@ -31,7 +31,7 @@ const ROUNDS_KEPT: u32 = 40;
 type Layout = Vec<(String, Option<BTreeSet<String>>)>;
 
 pub(super) async fn members(parts: &Parts, readings: &Readings, mut present: watch::Receiver<Present>) {
-    let node = on!(&parts.plane, store => store.node());
+    let node = parts.fleet_store.node();
     let mut sound = None::<(Instant, Layout, Survey)>;
     let mut turn = 0_usize;
     let kept_for: Duration = parts.round() * ROUNDS_KEPT;
@@ -46,10 +46,10 @@ pub(super) async fn members(parts: &Parts, readings: &Readings, mut present: wat
         let layout = calm_layout(&nodes);
         let earlier = earlier.filter(|(at, then, _)| began.since(*at) < kept_for && Some(then) == layout.as_ref());
         let (at, found) = match earlier {
-            Some((at, _, found)) if is_shown_current(&parts.plane, turn).await => (at, found),
-            Some(_) | None => (began, Box::pin(survey(&parts.env, &parts.plane, node, &nodes)).await),
+            Some((at, _, found)) if is_shown_current(&parts.fleet_store, turn).await => (at, found),
+            Some(_) | None => (began, Box::pin(survey(&parts.env, &parts.fleet_store, node, &nodes)).await),
         };
-        readings.set(Topic::Members, began, Ok(samples(&found, &parts.plane)));
+        readings.set(Topic::Members, began, Ok(samples(&found, &parts.fleet_store)));
         sound = layout.filter(|_| found.is_sound).map(|layout| (at, layout, found));
     }
 }
@@ -74,19 +74,19 @@ fn calm_layout(nodes: &Nodes) -> Option<Layout> {
 }
 
 /// Whether the replicas of the next bucket are current. Any other answer leads to a full survey.
-async fn is_shown_current(plane: &Plane, turn: usize) -> bool {
-    let Plane::Nats(store) = plane else { return true };
+async fn is_shown_current(fleet_store: &FleetStore, turn: usize) -> bool {
+    let Some(store) = fleet_store.nats() else { return true };
     matches!(store.replicas_in_turn(turn).await, Ok(all) if all.iter().all(|one| one.current && !one.offline))
 }
 
-fn samples(survey: &Survey, plane: &Plane) -> Vec<Sample> {
+fn samples(survey: &Survey, fleet_store: &FleetStore) -> Vec<Sample> {
     let all = [
         (&MEMBERS, survey.margin.members),
         (&MEMBERS_REACHABLE, survey.reachable),
         (&MEMBERS_MAY_FAIL, survey.margin.may_fail),
         (&REPLICAS_BEHIND, survey.behind),
     ];
-    let sizes = survey.behind.and_then(|_| store::surveyed(plane)).into_iter().flatten().flat_map(size_samples);
+    let sizes = survey.behind.and_then(|_| store::surveyed(fleet_store)).into_iter().flatten().flat_map(size_samples);
     all.into_iter().filter_map(|(metric, value)| Some((metric, None, value? as f64))).chain(sizes).collect()
 }
 

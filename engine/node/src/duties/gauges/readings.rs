@@ -1,17 +1,17 @@
 //! The last reading of each topic. A scrape shows those that are known and recent.
 //!
-//! Uses [`crate::observe::metrics`] and [`crate::observe::faults`]. Tests: `gauges/tests.rs`.
+//! Uses [`crewlet_state::observe::metrics`] and [`crewlet_state::observe::faults`]. Tests: `gauges/tests.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::fault::Kind;
+use crewlet_state::observe::metrics::{Metric, Page, Shown};
 use engine::env::Instant;
+use nodeproto::fault::Kind;
 use parking_lot::Mutex;
 
 use super::Parts;
-use crate::observe::metrics::{Metric, Page, Shown};
 
 /// For how many rounds after its beginning a reading is shown.
 const ROUNDS_SHOWN: u32 = 3;
@@ -50,7 +50,7 @@ impl Readings {
     pub(super) fn show(parts: &Parts) -> Readings {
         let kept = Arc::<Mutex<Kept>>::default();
         let env = parts.env.clone();
-        let broadcast = parts.plane.broadcast().clone();
+        let broadcast = parts.fleet_store.broadcast().clone();
         let faults = parts.faults.watch();
         let read = kept.clone();
         let shown = parts.sources.add(move |page: &mut Page| {

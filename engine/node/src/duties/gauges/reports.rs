@@ -2,17 +2,17 @@
 //!
 //! Uses the nodes' presences, and costs no request. Tests: `gauges/tests.rs`, `engine/node/tests/node/prometheus/pool.rs`.
 
-use coordproto::fault::Kind;
 use coordproto::placement::SEATS;
-use coordproto::posture::Posture;
-use coordproto::presence::Presence;
+use crewlet_state::fleet_store::Nodes;
+use crewlet_state::observe::metrics::Metric;
+use crewlet_state::observe::metrics::fleet::{NODES_IN_POSTURE, NODES_WITH_FAULT, SEATS_WAITING};
+use crewlet_state::observe::metrics::node::WAITS;
+use crewlet_state::seal::Keyring;
+use nodeproto::fault::Kind;
+use nodeproto::posture::Posture;
+use nodeproto::presence::Presence;
 
 use super::readings::Sample;
-use crate::observe::metrics::Metric;
-use crate::observe::metrics::fleet::{NODES_IN_POSTURE, NODES_WITH_FAULT, SEATS_WAITING};
-use crate::observe::metrics::node::WAITS;
-use crate::plane::Nodes;
-use crate::seal::Keyring;
 
 /// The postures, faults and waiting seats of these nodes.
 pub(super) fn samples(nodes: &Nodes, keyring: &Keyring) -> Vec<Sample> {

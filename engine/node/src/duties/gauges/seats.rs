@@ -5,14 +5,14 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use coordproto::placement::{self, Node, SEATS};
+use coordproto::placement::{self, PlacementNode, SEATS};
+use crewlet_state::fleet_store::Nodes;
+use crewlet_state::observe::metrics::fleet::{FREE, NODES, SEATS_HELD, SEATS_UNHELD, SEATS_WANTED, UNPLACEABLE};
 use engine::env::Instant;
 use tokio::sync::watch;
 
 use super::Parts;
 use super::readings::{Reading, Readings, Sample, Topic};
-use crate::observe::metrics::fleet::{FREE, NODES, SEATS_HELD, SEATS_UNHELD, SEATS_WANTED, UNPLACEABLE};
-use crate::plane::{Nodes, on};
 
 /// What each live node says about itself, and when the listing began. `None` while that is unknown.
 pub(super) type Present = Option<(Instant, Arc<Nodes>)>;
@@ -21,7 +21,7 @@ pub(super) type Present = Option<(Instant, Arc<Nodes>)>;
 pub(super) async fn nodes(parts: &Parts, readings: &Readings, present: &watch::Sender<Present>) {
     loop {
         let began = parts.env.now();
-        let listed = parts.plane.nodes().await.map(Arc::new);
+        let listed = parts.fleet_store.nodes().await.map(Arc::new);
         present.send_replace(listed.as_ref().ok().map(|nodes| (began, nodes.clone())));
         let samples = listed.map(|nodes| {
             let mut samples = super::reports::samples(&nodes, &parts.keyring);
@@ -44,11 +44,12 @@ pub(super) async fn seats(parts: &Parts, readings: &Readings, mut present: watch
 }
 
 async fn read(parts: &Parts, present: &Nodes) -> Reading {
-    let nodes: BTreeMap<String, Node> = present.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
+    let nodes: BTreeMap<String, PlacementNode> =
+        present.iter().map(|(id, about)| (id.clone(), about.placement())).collect();
     let hosts = || nodes.values().filter(|node| node.roles.contains(SEATS));
     let counted: Option<usize> = hosts().map(|node| node.seats).sum();
     let Some(applied) = parts.company() else {
-        if on!(&parts.plane, store => store.config().target().await)?.is_none() {
+        if parts.fleet_store.config().target().await?.is_none() {
             return Ok(samples(0, 0, 0, 0));
         }
         return Ok(counted.map(|held| (&SEATS_HELD, None, held as f64)).into_iter().collect());
@@ -61,7 +62,7 @@ async fn read(parts: &Parts, present: &Nodes) -> Reading {
     if counted == Some(placeable) && hosts().all(|node| !node.withdrawn || node.seats == Some(0)) {
         return Ok(samples(roles.len(), placeable, 0, unplaceable.len()));
     }
-    let leases = on!(&parts.plane, store => store.list("seat").await)?;
+    let leases = parts.fleet_store.list("seat").await?;
     let held: HashSet<&str> = leases.iter().filter_map(|lease| lease.resource.name().strip_prefix("seat:")).collect();
     let unheld = || roles.keys().filter(|seat| !held.contains(seat.as_str()));
     let free = unheld().filter(|seat| !unplaceable.contains(seat.as_str())).count();

@@ -2,26 +2,25 @@
 
 use std::collections::BTreeMap;
 
-use coordproto::fault::Kind;
-use coordproto::posture::{Decision, Posture};
-use coordproto::record::delivery::{Delivery, Waiting};
-use coordproto::record::outcome::Outcome;
 use coordproto::record::seat_pause::SeatPause;
 use coordproto::window::Windows;
-use engine::slots::buckets::Buckets;
+use crewlet_state::fleet_store::{FleetStore, NodeStore};
+use crewlet_state::observe::faults::Faults;
+use crewlet_state::observe::metrics::{Page, Sources};
 use engine::slots::table::Row;
-use engine::store::counting::Counting;
+use engine::store::counting::CountingStore;
 use engine::store::faulty::Fault;
-use engine::store::memory::Memory;
+use engine::store::memory::MemoryStore;
 use engine::tasks::{self, Task};
-use engine::{Acquire, Coordination, Lease};
+use engine::{Acquire, Lease};
 use jiff::Timestamp;
+use nodeproto::fault::Kind;
+use nodeproto::posture::{Decision, Posture};
+use nodeproto::record::delivery::{Delivery, Waiting};
+use nodeproto::record::outcome::Outcome;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::observe::faults::Faults;
-use crate::observe::metrics::{Page, Sources};
-use crate::plane::Plane;
 use crate::testing::{self, Link, TTL, decision, options};
 
 const ROUND: Duration = Duration::from_secs(15);
@@ -31,12 +30,12 @@ type Fleet = testing::Fleet<Hosted>;
 
 struct Hosted {
     /// A node that holds seats and exports nothing.
-    host: Coordination<Buckets<Memory>>,
+    host: FleetStore,
 }
 
 /// A node that asks for the duty.
 struct Node {
-    counted: Counting<Memory>,
+    counted: CountingStore<MemoryStore>,
     store: Link,
     posture: watch::Sender<Decision>,
     faults: Faults,
@@ -49,7 +48,7 @@ fn message(id: usize) -> Delivery {
     Delivery { id: id.to_string(), from: String::new(), text: String::new(), at: Timestamp::UNIX_EPOCH }
 }
 
-fn held(acquired: Result<Acquire<Buckets<Memory>>, engine::Error>) -> Lease<Buckets<Memory>> {
+fn held(acquired: Result<Acquire<NodeStore>, engine::Error>) -> Lease<NodeStore> {
     let Ok(Acquire::Held(lease)) = acquired else { panic!("the lease is not free") };
     lease
 }
@@ -57,7 +56,7 @@ fn held(acquired: Result<Acquire<Buckets<Memory>>, engine::Error>) -> Lease<Buck
 impl Fleet {
     async fn new() -> Fleet {
         let fleet = testing::fleet(1);
-        let host = Coordination::open(fleet.env.clone(), &fleet.memory, options("host")).await.unwrap();
+        let host = FleetStore::open(fleet.env.clone(), &fleet.memory, options("host")).await.unwrap();
         fleet.with_part(Hosted { host })
     }
 
@@ -66,7 +65,7 @@ impl Fleet {
     }
 
     /// Lets the host take these seats, and say so.
-    async fn hold(&self, seats: &[impl std::fmt::Display]) -> Vec<Lease<Buckets<Memory>>> {
+    async fn hold(&self, seats: &[impl std::fmt::Display]) -> Vec<Lease<NodeStore>> {
         let mut leases = vec![held(self.host.announce(json!({"roles": ["seats"], "seats": seats.len()})).await)];
         for seat in seats {
             leases.push(held(self.host.acquire(&format!("seat:{seat}"), TTL).await));
@@ -82,7 +81,7 @@ impl Fleet {
         let env = self.env.clone();
         let (counted, store, joined) = self.join_apart(&env, name).await;
         let posture = watch::Sender::new(decision(Posture::Serve));
-        let (parts, stop) = self.parts(Plane::Test(joined), posture.subscribe()).await;
+        let (parts, stop) = self.parts(joined, posture.subscribe()).await;
         let parts = Parts { is_non_member, ..parts };
         let (faults, sources) = (parts.faults.clone(), parts.sources.clone());
         let task = tasks::spawn(async move { run(&parts).await });
@@ -171,7 +170,7 @@ async fn seat_that_a_withdrawn_node_keeps_is_held() {
     let leases = fleet.hold(&["ada"]).await;
     leases[0].describe(json!({"roles": ["seats"], "seats": 1, "withdrawn": true})).await.unwrap();
     // The counts add up with this node, although `bob` is free.
-    let idle = Coordination::open(fleet.env.clone(), &fleet.memory, options("idle")).await.unwrap();
+    let idle = FleetStore::open(fleet.env.clone(), &fleet.memory, options("idle")).await.unwrap();
     let _present = held(idle.announce(json!({"roles": ["seats"], "seats": 0})).await);
     fleet.env.sleep(ROUND).await;
     assert_eq!(n1.seats(), [2.0, 1.0, 1.0, 0.0].map(Some));
@@ -272,7 +271,7 @@ async fn holder_exports_what_all_nodes_report_and_no_zero_beside_a_node_that_doe
     let fleet = Fleet::new().await;
     let since = Timestamp::UNIX_EPOCH;
     let waits = [2, 3].map(|count| json!({"reason": "keys", "why": "", "since": since, "count": count, "seats": []}));
-    let faults = ["a", "b"].map(|key| coordproto::fault::Fault::new(Kind::KeyMissing, key, "", since));
+    let faults = ["a", "b"].map(|key| nodeproto::fault::Fault::new(Kind::KeyMissing, key, "", since));
     let about = json!({"roles": ["seats"], "client": true, "posture": "stuck", "waits": waits, "faults": faults});
     let _present = held(fleet.host.announce(about).await);
     let n1 = fleet.start("n1").await;
@@ -281,7 +280,7 @@ async fn holder_exports_what_all_nodes_report_and_no_zero_beside_a_node_that_doe
     let others = ["seats_waiting{reason=outage}", "posture_nodes{posture=shed}", "fault_nodes{kind=disk}"];
     assert_eq!([read(reported), read(others)], [[5.0, 1.0, 1.0].map(Some), [Some(0.0); 3]]);
 
-    let old = Coordination::open(fleet.env.clone(), &fleet.memory, options("old")).await.unwrap();
+    let old = FleetStore::open(fleet.env.clone(), &fleet.memory, options("old")).await.unwrap();
     let _says_nothing = held(old.announce(json!({"roles": ["seats"]})).await);
     fleet.env.sleep(ROUND).await;
     assert_eq!([read(reported), read(others)], [[5.0, 1.0, 1.0].map(Some), [None; 3]]);

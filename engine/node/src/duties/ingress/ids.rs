@@ -1,20 +1,20 @@
 //! Gives a webhook another delivery id if its sender has used the same id in another conversation. It is no retry then.
 //!
-//! Uses [`crate::inbox::intake::ids`]. Tests: `inbox/tests/ids.rs`.
+//! Uses [`crewlet_agents::inbox::intake::ids`]. Tests: `engine/node/src/tests/inbox/ids.rs`.
 
 use std::collections::BTreeMap;
 
+use crewlet_agents::inbox::intake::ids::owner;
+use crewlet_state::fleet_store::FleetStore;
 use futures_util::future::join_all;
 
 use super::Verified;
-use crate::inbox::intake::ids::owner;
-use crate::plane::Plane;
 
 /// Changes the ids of these webhooks where needed. Without an answer of the store, a webhook keeps its id.
-pub(super) async fn keep_apart(plane: &Plane, webhooks: &mut [Verified<'_>]) {
+pub(super) async fn keep_apart(fleet_store: &FleetStore, webhooks: &mut [Verified<'_>]) {
     let mut scoped =
         Vec::from_iter(webhooks.iter_mut().filter(|one| one.scoped_id.is_some() && one.filtered.is_none()));
-    let owners = join_all(scoped.iter().map(|one| owner(plane, one.seat, &one.delivery_id))).await;
+    let owners = join_all(scoped.iter().map(|one| owner(fleet_store, one.seat, &one.delivery_id))).await;
     let mut conversations = BTreeMap::new();
     for (webhook, owner) in scoped.iter_mut().zip(owners) {
         let stored = match owner {

@@ -1,17 +1,17 @@
 //! Follows the Slack threads in which a seat was mentioned or has posted, and filters the messages of all other threads.
 //!
-//! Uses the slot `follows`. Tests: `inbox/tests/threads.rs`.
+//! Uses the slot `follows`. Tests: `engine/node/src/tests/inbox/threads.rs`.
 
 use std::collections::BTreeSet;
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::record::follow::Thread;
+use coordproto::record::follow::ChatThread;
+use crewlet_agents::inbox::intake::thread::ThreadEventKind;
+use crewlet_state::fleet_store::FleetStore;
 use engine::slots::follows::Following;
 use futures_util::future::try_join_all;
 
 use super::Verified;
-use crate::inbox::intake::thread::ThreadEventKind;
-use crate::plane::{Plane, on};
 
 const NOT_FOLLOWED: &str = "the seat does not follow its thread";
 
@@ -24,13 +24,13 @@ struct SeatThread {
 }
 
 impl SeatThread {
-    fn identity(&self) -> Thread<'_> {
-        Thread { backend: "slack", handle: &self.seat, channel: &self.channel, thread: &self.thread }
+    fn identity(&self) -> ChatThread<'_> {
+        ChatThread { backend: "slack", handle: &self.seat, channel: &self.channel, thread: &self.thread }
     }
 }
 
 /// Applies `follow_threads` to these webhooks, in their order. After an unknown they must all wait, or a reply would be lost.
-pub(super) async fn follow_and_filter(plane: &Plane, webhooks: &mut [Verified<'_>]) -> Result<(), Unknown> {
+pub(super) async fn follow_and_filter(fleet_store: &FleetStore, webhooks: &mut [Verified<'_>]) -> Result<(), Unknown> {
     let mut to_follow = BTreeSet::new();
     let mut undecided = Vec::new();
     for webhook in webhooks {
@@ -47,22 +47,22 @@ pub(super) async fn follow_and_filter(plane: &Plane, webhooks: &mut [Verified<'_
             ThreadEventKind::Other => undecided.push((webhook, thread)),
         }
     }
-    let answers = try_join_all(undecided.iter().map(|(_, thread)| following(plane, thread))).await?;
+    let answers = try_join_all(undecided.iter().map(|(_, thread)| following(fleet_store, thread))).await?;
     for ((webhook, _), following) in undecided.into_iter().zip(answers) {
         if following == Following::No {
             webhook.filter(NOT_FOLLOWED);
         }
     }
-    try_join_all(to_follow.iter().map(|thread| follow(plane, thread))).await?;
+    try_join_all(to_follow.iter().map(|thread| follow(fleet_store, thread))).await?;
     Ok(())
 }
 
-async fn following(plane: &Plane, thread: &SeatThread) -> Result<Following, Unknown> {
-    on!(plane, store => store.follows().following(&thread.identity()).await)
+async fn following(fleet_store: &FleetStore, thread: &SeatThread) -> Result<Following, Unknown> {
+    fleet_store.follows().following(&thread.identity()).await
 }
 
-async fn follow(plane: &Plane, thread: &SeatThread) -> Result<(), Unknown> {
-    match on!(plane, store => store.follows().follow(&thread.identity()).await) {
+async fn follow(fleet_store: &FleetStore, thread: &SeatThread) -> Result<(), Unknown> {
+    match fleet_store.follows().follow(&thread.identity()).await {
         Ok(()) => Ok(()),
         Err(Error::Unknown(unknown)) => Err(unknown),
         // No retry would help, and the mention itself still reaches the seat.

@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::record::registration::{Finding, Phase, Registration};
-use engine::slots::table::{Change, Row};
+use crewlet_state::applied::Applied;
+use crewlet_state::fleet_store::FleetStore;
+use engine::slots::table::{ChangeAnswer, Row};
+use nodeproto::record::registration::{Finding, Phase, Registration};
 
 use super::hooks::UNREACHABLE;
 use super::wanted::{Sent, Wanted, is_registered};
 use super::{Parts, Surface, plan};
-use crate::plane::{Plane, on};
-use crate::runtime::Applied;
 
 /// How long all requests of one attempt may take.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(60);
@@ -30,11 +30,11 @@ pub(super) async fn run(
     name: &str,
     stored: Stored,
 ) -> Result<Stored, Error> {
-    let Parts { env, node, plane, .. } = parts;
+    let Parts { env, node, fleet_store, .. } = parts;
     let Row { mut record, revision } = stored.unwrap_or_else(|| Row { record: Registration::new(name), revision: 0 });
     if !is_registered(applied, name) {
         sent.forget(name);
-        return forget(plane, &record, revision).await;
+        return forget(fleet_store, &record, revision).await;
     }
     let wanted = Wanted::of(applied, name);
     // A holder with an older company may disconnect. That must not allow it to connect.
@@ -47,8 +47,8 @@ pub(super) async fn run(
         hook.digest.clear();
     }
     let record = plan::begun(record, wanted.as_ref().ok(), node, env.wall());
-    let revision = match write(plane, &record, revision).await? {
-        Change::Applied(revision) => revision,
+    let revision = match write(fleet_store, &record, revision).await? {
+        ChangeAnswer::Applied(revision) => revision,
         other => return Ok(current(other)),
     };
     let asked = async {
@@ -77,19 +77,18 @@ pub(super) async fn run(
     if !is_routine {
         log(&record);
     }
-    Ok(match write(plane, &record, revision).await? {
-        Change::Applied(revision) => Some(Row { record, revision }),
+    Ok(match write(fleet_store, &record, revision).await? {
+        ChangeAnswer::Applied(revision) => Some(Row { record, revision }),
         // The other writer has kept the intent, so the next attempt finds this one's hook.
         other => current(other),
     })
 }
 
 /// Deletes the record of an integration that left the company. Its credentials left too, so its hook stays.
-async fn forget(plane: &Plane, record: &Registration, revision: u64) -> Result<Stored, Error> {
+async fn forget(fleet_store: &FleetStore, record: &Registration, revision: u64) -> Result<Stored, Error> {
     let integration = record.integration.as_str();
-    let deleted =
-        on!(plane, store => Box::pin(store.integrations().registrations().delete(integration, revision)).await)?;
-    if matches!(deleted, Change::Applied(_)) {
+    let deleted = Box::pin(fleet_store.registrations().delete(integration, revision)).await?;
+    if matches!(deleted, ChangeAnswer::Applied(_)) {
         tracing::info!(integration, "integration_forgotten");
         let address = record.hook.as_ref().map(|hook| &hook.address).or_else(|| record.tried.last());
         if let Some(address) = address.filter(|_| record.phase != Phase::Disconnected) {
@@ -100,15 +99,19 @@ async fn forget(plane: &Plane, record: &Registration, revision: u64) -> Result<S
 }
 
 /// Replaces the record of this revision. A revision of 0 creates it.
-pub(super) async fn write(plane: &Plane, record: &Registration, revision: u64) -> Result<Change<Registration>, Error> {
-    on!(plane, store => Box::pin(store.integrations().registrations().upsert(record, revision)).await)
+pub(super) async fn write(
+    fleet_store: &FleetStore,
+    record: &Registration,
+    revision: u64,
+) -> Result<ChangeAnswer<Registration>, Error> {
+    Box::pin(fleet_store.registrations().upsert(record, revision)).await
 }
 
 /// The record that another writer left.
-pub(super) fn current(change: Change<Registration>) -> Stored {
+pub(super) fn current(change: ChangeAnswer<Registration>) -> Stored {
     match change {
-        Change::Conflict(row) => Some(row),
-        Change::Applied(_) | Change::Absent => None,
+        ChangeAnswer::Conflict(row) => Some(row),
+        ChangeAnswer::Applied(_) | ChangeAnswer::Absent => None,
     }
 }
 

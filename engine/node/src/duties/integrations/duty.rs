@@ -5,17 +5,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::posture::gate::Work;
+use crewlet_state::applied::Applied;
+use crewlet_state::fleet_store::ask::Topic;
+use crewlet_state::fleet_store::duty::Rule;
+use crewlet_state::support::race::unless;
 use engine::backoff::Backoff;
 use futures_util::future::join;
+use nodeproto::posture::gate::Work;
 use tokio::sync::{Notify, watch};
 
 use super::wanted::registered;
 use super::{Parts, SUBJECT, Surface, TICK, announce, list, pass};
-use crate::plane::ask::Topic;
-use crate::plane::duty::Rule;
-use crate::runtime::Applied;
-use crate::support::race::unless;
 
 pub(super) const DUTY: &str = "worker:integrations";
 
@@ -30,7 +30,7 @@ pub(super) async fn take(parts: &Parts, surface: Arc<dyn Surface>) {
         // A company without a `register` costs no subscription.
         needed.notified().await;
         let not_heard = |unknown| tracing::debug!(%unknown, "integration_message_lost");
-        Topic(&parts.env, parts.plane.broadcast(), SUBJECT).hear(|_| wake.notify_one(), not_heard).await;
+        Topic(&parts.env, parts.fleet_store.broadcast(), SUBJECT).hear(|_| wake.notify_one(), not_heard).await;
     };
     let log = async {
         loop {
@@ -74,7 +74,7 @@ impl Rule for Reconcile<'_> {
     }
 
     async fn released(&mut self) {
-        announce(&self.parts.plane).await;
+        announce(&self.parts.fleet_store).await;
     }
 
     async fn rest(&mut self) {
@@ -82,7 +82,7 @@ impl Rule for Reconcile<'_> {
             () = sheds(self.parts) => {}
             () = self.wake.notified() => {}
             Ok(()) = self.company.changed() => {}
-            () = self.parts.env.sleep(self.parts.plane.bursts().align(TICK)) => {}
+            () = self.parts.env.sleep(self.parts.fleet_store.bursts().align(TICK)) => {}
         }
     }
 
@@ -98,7 +98,7 @@ async fn until_needed(parts: &Parts) {
     let is_left = async {
         drop(parts.runtime.watch().wait_for(Option::is_some).await);
         let failed = |error| tracing::debug!(%error, "integration_records_unknown");
-        if Backoff::default().retry(&parts.env, || list(&parts.plane), failed).await.is_empty() {
+        if Backoff::default().retry(&parts.env, || list(&parts.fleet_store), failed).await.is_empty() {
             std::future::pending::<()>().await;
         }
     };

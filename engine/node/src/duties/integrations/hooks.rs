@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
-use coordproto::record::registration::Finding;
+use crewlet_state::support::outbound;
 use engine::env::Env;
 use engine::tasks;
 use futures_util::future::BoxFuture;
+use nodeproto::record::registration::Finding;
 use reqwest::header::{ACCEPT, HeaderMap, LINK, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, StatusCode, Url};
@@ -17,7 +18,6 @@ use tokio::sync::OnceCell;
 
 use super::wanted::Wanted;
 use super::{Surface, reason};
-use crate::support::outbound;
 
 /// How long one request may take, with its reply.
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);

@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::record::registration::{Disconnect, Phase, Registration};
-use engine::slots::table::{Change, Row};
+use crewlet_state::applied::Applied;
+use crewlet_state::fleet_store::FleetStore;
+use engine::slots::table::{ChangeAnswer, Row};
 use engine::tasks;
+use nodeproto::api::integrations::IntegrationView;
+use nodeproto::record::registration::{Disconnect, Phase, Registration};
 
 use super::wanted::is_registered;
 use super::{announce, attempt, plan};
-use crate::api::integrations::IntegrationView;
-use crate::plane::{Plane, on};
-use crate::runtime::Applied;
 
 /// Every integration of the company, and every other one that still has a record, by name.
-pub(crate) async fn list(plane: &Plane, applied: Arc<Applied>) -> Result<Vec<IntegrationView>, Unknown> {
-    let rows = super::list(plane).await?;
+pub(crate) async fn list(fleet_store: &FleetStore, applied: Arc<Applied>) -> Result<Vec<IntegrationView>, Unknown> {
+    let rows = super::list(fleet_store).await?;
     let views = move || {
         let mut all: BTreeMap<_, _> = applied.company.integrations.keys().map(|name| (name.clone(), None)).collect();
         all.extend(rows.into_iter().map(|row| (row.record.integration.clone(), Some(row.record))));
@@ -32,12 +32,12 @@ pub(crate) async fn list(plane: &Plane, applied: Arc<Applied>) -> Result<Vec<Int
 /// # Errors
 /// Unknown: the request may be stored. It is safe to repeat.
 pub(crate) async fn ask(
-    plane: &Plane,
+    fleet_store: &FleetStore,
     applied: &Applied,
     name: &str,
     disconnect: Option<Disconnect>,
 ) -> Result<IntegrationView, Error> {
-    let mut stored = on!(plane, store => Box::pin(store.integrations().registrations().get(name)).await)?;
+    let mut stored = Box::pin(fleet_store.registrations().get(name)).await?;
     // Each conflict is another writer's success, and the caller's deadline ends the loop.
     loop {
         let Row { mut record, revision } =
@@ -50,9 +50,9 @@ pub(crate) async fn ask(
         if revision == 0 {
             record.activated_at = applied.activated_at;
         }
-        match attempt::write(plane, &record, revision).await? {
-            Change::Applied(_) => {
-                announce(plane).await;
+        match attempt::write(fleet_store, &record, revision).await? {
+            ChangeAnswer::Applied(_) => {
+                announce(fleet_store).await;
                 return Ok(view(applied, name.to_owned(), Some(record)));
             }
             other => stored = attempt::current(other),

@@ -8,20 +8,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coordproto::answer::{Error, Unknown};
-use coordproto::fault::Kind;
-use coordproto::record::registration::Phase;
+use crewlet_state::applied::Applied;
+use crewlet_state::observe::faults::Faults;
 use engine::tasks;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use jiff::Timestamp;
+use nodeproto::fault::Kind;
+use nodeproto::record::registration::Phase;
 use tokio::sync::Notify;
 
 use super::attempt::{self, Stored};
 use super::wanted::{Sent, is_registered, registered};
 use super::{Parts, Surface, TICK, list, plan};
-use crate::observe::faults::Faults;
-use crate::plane::on;
-use crate::runtime::Applied;
 
 /// The most attempts at once.
 pub(super) const ATTEMPTS_MAX: usize = 16;
@@ -65,7 +64,7 @@ pub(super) async fn hold(parts: &Parts, surface: &Arc<dyn Surface>, wake: &Notif
             }
             match Pass::begin(parts, applied, sent.clone(), &mut running).await {
                 Ok(None) => return,
-                Ok(found) => (pass, list_at) = (found, env.now() + parts.plane.bursts().align(TICK)),
+                Ok(found) => (pass, list_at) = (found, env.now() + parts.fleet_store.bursts().align(TICK)),
                 Err(unknown) => list_at = after_outage(&unknown, &mut outages),
             }
         }
@@ -129,13 +128,13 @@ impl Pass {
         sent: Sent,
         running: &mut Running,
     ) -> Result<Option<Pass>, Unknown> {
-        let rows = list(&parts.plane).await?;
+        let rows = list(&parts.fleet_store).await?;
         let mut pass = Pass { applied, sent, is_current: false, queue: BTreeMap::new(), failing: BTreeSet::new() };
         if rows.is_empty() && running.is_empty() && pass.has_no_register() {
             return Ok(None);
         }
         // After the listing, so that no listed record comes from a newer company.
-        let target = on!(&parts.plane, store => Box::pin(store.config().target_by_quorum()).await)?;
+        let target = Box::pin(parts.fleet_store.config().target_by_quorum()).await?;
         pass.is_current = target.is_some_and(|target| target.epoch == pass.applied.epoch);
         let mut busy = running.clone();
         let now = parts.env.wall();

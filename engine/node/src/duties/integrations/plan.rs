@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
-use coordproto::record::registration::{Finding, Hook, Phase, Registration};
+use crewlet_state::applied::Applied;
 use engine::backoff::Backoff;
 use engine::env::Env;
 use jiff::Timestamp;
+use nodeproto::record::registration::{Finding, Hook, Phase, Registration};
 
 use super::hooks::RATE_LIMITED;
 use super::wanted::{Sent, Wanted, is_registered};
-use crate::runtime::Applied;
 
 /// The wait after the first failure. It doubles with each further one.
 pub(super) const RETRY_FIRST: Duration = Duration::from_secs(5);

@@ -6,28 +6,26 @@ mod sender;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordproto::company::Company;
-use coordproto::fault::Kind;
-use coordproto::posture::{Decision, Posture};
-use coordproto::record::config::{Origin, Proposal};
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
 use coordproto::record::integration::Integration;
-use coordproto::record::registration::{Disconnect, Phase};
-use engine::Coordination;
+use crewlet_state::applied::values::Values;
+use crewlet_state::applied::{Applied, Runtime};
 use engine::env::Env;
-use engine::slots::config::Activation;
-use engine::store::counting::Counting;
-use engine::store::faulty::{Fault, Verb};
-use engine::store::memory::Memory;
+use engine::slots::config::ActivationAnswer;
+use engine::store::counting::CountingStore;
+use engine::store::faulty::{BucketVerb, Fault};
+use engine::store::memory::MemoryStore;
 use engine::tasks::{self, Task};
 use jiff::Timestamp;
+use nodeproto::company::Company;
+use nodeproto::fault::Kind;
+use nodeproto::posture::{Decision, Posture};
+use nodeproto::record::registration::{Disconnect, Phase};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::*;
-use crate::runtime::Applied;
-use crate::runtime::Runtime;
-use crate::runtime::values::Values;
 use crate::testing::{self, Link, decision, options};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -114,7 +112,7 @@ type Fleet = testing::Fleet<Hosted>;
 
 struct Hosted {
     /// The operator's node, which has no duty.
-    host: testing::Joined,
+    host: crewlet_state::fleet_store::FleetStore,
     outside: Arc<Mutex<Outside>>,
     /// The clock of the loops. Its wall clock follows the paused time.
     clock: Env,
@@ -122,7 +120,7 @@ struct Hosted {
 }
 
 struct Node {
-    counted: Counting<Memory>,
+    counted: CountingStore<MemoryStore>,
     store: Link,
     posture: watch::Sender<Decision>,
     parts: Parts,
@@ -133,8 +131,8 @@ struct Node {
 impl Fleet {
     async fn new(document: &Value) -> Fleet {
         let fleet = testing::fleet(1);
-        let store = kit::AnyStore::new(fleet.memory.clone());
-        let host = Coordination::open(fleet.env.clone(), &store, options("host")).await.unwrap();
+        let store = fleet.memory.clone();
+        let host = FleetStore::open(fleet.env.clone(), &store, options("host")).await.unwrap();
         let clock = Env::seeded(2);
         let ticks = clock.clone();
         let _ticking = tasks::spawn(async move {
@@ -151,10 +149,11 @@ impl Fleet {
     /// Moves the pointer. Only these nodes apply the company.
     async fn activate(&self, document: &Value, nodes: &[&Node]) {
         let (author, created_at) = ("a".to_owned(), Timestamp::UNIX_EPOCH);
-        let origin = Origin { author, author_kind: "operator".to_owned(), source: "api".to_owned(), created_at };
-        let proposal = Proposal::new(format!("r{}", self.env.random()), origin);
+        let origin =
+            RevisionOrigin { author, author_kind: "operator".to_owned(), source: "api".to_owned(), created_at };
+        let proposal = ActivationProposal::new(format!("r{}", self.env.random()), origin);
         let activation = self.host.config().activate(&proposal, "{}".into(), self.env.wall()).await;
-        let Ok(Activation::Activated(target)) = activation else { panic!("{activation:?}") };
+        let Ok(ActivationAnswer::Activated(target)) = activation else { panic!("{activation:?}") };
         let applied = Arc::new(applied(target.epoch, document));
         for runtime in nodes.iter().map(|node| &node.parts.runtime).chain([&self.runtime]) {
             runtime.publish(applied.clone());
@@ -168,7 +167,7 @@ impl Fleet {
         let (posture, runtime) = (watch::Sender::new(decision(posture)), Runtime::default());
         runtime.publish(self.runtime.current().unwrap());
         let surface = Arc::new(Scripted { env: env.clone(), node: name.to_owned(), outside: self.outside.clone() });
-        let (parts, stop) = self.parts(Plane::Test(joined), posture.subscribe()).await;
+        let (parts, stop) = self.parts(joined, posture.subscribe()).await;
         let parts = Parts { env: self.clock.clone(), runtime, ..parts };
         let own = parts.clone();
         counted.take();
@@ -179,24 +178,25 @@ impl Fleet {
 
     async fn ask(&self, name: &str, disconnects: bool) {
         let disconnect = disconnects.then(|| Disconnect::new("op", self.env.wall()));
-        operate::ask(&Plane::Test(self.host.clone()), &self.runtime.current().unwrap(), name, disconnect)
-            .await
-            .unwrap();
+        operate::ask(&self.host.clone(), &self.runtime.current().unwrap(), name, disconnect).await.unwrap();
         self.env.sleep(SECOND).await;
     }
 
-    async fn view(&self, name: &str) -> crate::api::integrations::IntegrationView {
-        let all = operate::list(&Plane::Test(self.host.clone()), self.runtime.current().unwrap()).await.unwrap();
+    async fn view(&self, name: &str) -> nodeproto::api::integrations::IntegrationView {
+        let all = operate::list(&self.host.clone(), self.runtime.current().unwrap()).await.unwrap();
         all.into_iter().find(|view| view.name == name).unwrap()
     }
 
     async fn records(&self) -> Vec<String> {
-        list(&Plane::Test(self.host.clone())).await.unwrap().into_iter().map(|row| row.record.integration).collect()
+        list(&self.host.clone()).await.unwrap().into_iter().map(|row| row.record.integration).collect()
     }
 
     async fn holder(&self) -> Option<String> {
         let duties = self.host.list("worker").await.unwrap();
-        duties.iter().find(|duty| duty.resource.name() == duty::DUTY).map(|duty| crate::plane::node_of(&duty.owner))
+        duties
+            .iter()
+            .find(|duty| duty.resource.name() == duty::DUTY)
+            .map(|duty| crewlet_state::fleet_store::node_of(&duty.owner))
     }
 
     fn hooks(&self) -> Vec<String> {
@@ -222,7 +222,7 @@ async fn hook_follows_the_company_and_a_converged_one_is_only_checked() {
     assert_eq!(fleet.hooks(), ["https://a.example/webhooks/shop first-word"]);
     let view = fleet.view("shop").await;
     assert_eq!((view.phase, view.address.as_deref()), (Phase::Ready, Some("https://a.example/webhooks/shop")));
-    let stored = json!(list(&n1.parts.plane).await.unwrap()[0].record).to_string();
+    let stored = json!(list(&n1.parts.fleet_store).await.unwrap()[0].record).to_string();
     assert!(!stored.contains("first-word") && !stored.contains("sender.invalid"), "{stored}");
 
     fleet.activate(&company(&["shop"], A, "first-word"), &[&n1, &n2]).await;
@@ -395,7 +395,7 @@ async fn unknown_listing_or_intent_sends_and_forgets_nothing() {
         let fleet = Fleet::new(&company(&["a", "b"], A, "s")).await;
         let n1 = fleet.start("n1", Posture::Serve).await;
         n1.store.choose(move |call| {
-            let is_hit = !only_writes || matches!(call.verb, Verb::Put | Verb::Purge);
+            let is_hit = !only_writes || matches!(call.verb, BucketVerb::Put | BucketVerb::Purge);
             if call.bucket.ends_with("integrations") && is_hit { Fault::DropRequest } else { Fault::None }
         });
         fleet.calls();

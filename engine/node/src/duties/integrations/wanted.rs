@@ -1,21 +1,20 @@
 //! The hook that the applied company asks for, with its references resolved. It stays in memory.
 //!
-//! Uses [`crate::runtime::values`]. Tests: `integrations/tests/plans.rs`.
+//! Uses [`crewlet_state::applied::values`]. Tests: `integrations/tests/plans.rs`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coordproto::company::Template;
-use coordproto::record::registration::{Finding, Hook};
+use crewlet_state::applied::Applied;
 use hmac::{Hmac, KeyInit, Mac};
+use nodeproto::company::Template;
+use nodeproto::record::registration::{Finding, Hook};
 use parking_lot::Mutex;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::{Map, Value};
 use sha2::Sha256;
 use zeroize::Zeroizing;
-
-use crate::runtime::Applied;
 
 /// The finding of a `register` that this node cannot turn into a request.
 const UNRESOLVED: &str = "unresolved";

@@ -7,14 +7,14 @@ use axum::extract::{Path, Query};
 use axum::http::HeaderMap;
 use axum::http::header::{CACHE_CONTROL, ETAG};
 use axum::response::{IntoResponse, Response};
+use nodeproto::api::config::{Active, Company};
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::{author, created, expect, unrehearsed};
-use crate::api::config::{Active, Company};
-use crate::api::error::ApiError;
+use crate::api_error::ApiError;
 use crate::control::verbs;
-use crate::http::Plane;
+use crate::http::ControlPlane;
 use crate::http::auth::Operator;
 use crate::http::description::headers::Precondition;
 
@@ -41,7 +41,7 @@ pub(in crate::http) struct Exported {
 )]
 pub(in crate::http) async fn export(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Query(Exported { revision, reveal }): Query<Exported>,
 ) -> Result<Response, ApiError> {
     let reader = reveal.then(|| author(operator));
@@ -61,7 +61,7 @@ pub(in crate::http) async fn export(
 )]
 pub(in crate::http) async fn activate(
     operator: Operator,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(id): Path<String>,
     headers: HeaderMap,
 ) -> Result<Response, ApiError> {

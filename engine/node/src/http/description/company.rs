@@ -8,7 +8,7 @@ use super::{reference, remove};
 
 /// Adds `Company`, its parts, and the two objects that have no fixed fields.
 pub(super) fn add(schemas: &mut Value) {
-    let mut company = coordproto::company::schema();
+    let mut company = nodeproto::company::schema();
     remove(&mut company, "$schema");
     company["description"] =
         "The company document. `GET /config/schema` also refuses unknown keys, as the node does.".into();

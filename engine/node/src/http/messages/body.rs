@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use axum::http::HeaderMap;
 use coordproto::input;
+use crewlet_agents::inbox::intake::form;
+use nodeproto::api::messages::Message;
 use serde::de::IgnoredAny;
 
 use super::misplaced_key;
-use crate::api::messages::Message;
 use crate::http::ApiError;
 use crate::http::extract::{Warnings, bad_body, is_json, media_type};
-use crate::inbox::intake::form;
 
 /// The message of a request. `has_key` says whether the query names its conversation.
 ///

@@ -5,20 +5,19 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use coordproto::record::conversation::ConversationKey;
-use coordproto::record::history::History;
-use engine::election::{self, confirm_absence};
+use crewlet_agents::inbox;
+use engine::failover::{self, confirm_absence};
+use nodeproto::api::messages::{ConversationLog, ConversationRow, Conversations, Erased};
+use nodeproto::record::conversation::ConversationKey;
+use nodeproto::record::history::History;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use super::{check_seat, refused};
-use crate::api::messages::{ConversationLog, ConversationRow, Conversations, Erased};
 use crate::http::auth::{Denied, Operator, Viewer};
 use crate::http::extract::{self, Warnings};
 use crate::http::store::store_of;
-use crate::http::{Api, ApiError, Plane};
-use crate::inbox;
-use crate::plane::on;
+use crate::http::{Api, ApiError, ControlPlane};
 
 /// The most conversations of a page.
 const PAGE_MAX: usize = 100;
@@ -57,14 +56,14 @@ fn key(text: &str) -> Result<ConversationKey, ApiError> {
 pub(in crate::http) async fn list(
     _viewer: Viewer,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(seat): Path<String>,
     Query(Paging { limit, after }): Query<Paging>,
 ) -> Result<(Warnings, Json<Conversations>), ApiError> {
     let after = after.unwrap_or_default();
     let mut warnings = Warnings::default();
     let limit = warnings.within("limit", limit.unwrap_or(PAGE_MAX), 1..=PAGE_MAX);
-    let page = on!(&store_of(&api)?, store => Box::pin(store.histories().conversations(&seat, &after, limit)).await);
+    let page = Box::pin(store_of(&api)?.histories().conversations(&seat, &after, limit)).await;
     let page = page.map_err(refused)?;
     if page.histories.is_empty() && page.next.is_none() {
         check_seat(&control, &seat)?;
@@ -92,12 +91,12 @@ pub(in crate::http) async fn show(
     _viewer: Viewer,
     operator: Result<Operator, Denied>,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path((seat, conversation)): Path<(String, String)>,
 ) -> Result<Json<ConversationLog>, ApiError> {
-    let plane = store_of(&api)?;
+    let fleet_store = store_of(&api)?;
     let key = key(&conversation)?;
-    let read = || async { on!(&plane, store => store.histories().get((&seat, Some(&key))).await) };
+    let read = || async { fleet_store.histories().get((&seat, Some(&key))).await };
     let Some(row) = Box::pin(confirm_absence(read)).await.map_err(refused)? else {
         check_seat(&control, &seat)?;
         return Err(ApiError::new(StatusCode::NOT_FOUND, "no_such_conversation")
@@ -117,17 +116,18 @@ pub(in crate::http) async fn show(
 pub(in crate::http) async fn erase(
     Operator(by): Operator,
     State(api): State<Api>,
-    _connected: Plane,
+    _connected: ControlPlane,
     Path(conversation): Path<String>,
     Query(Extent { all }): Query<Extent>,
 ) -> Result<Json<Erased>, ApiError> {
-    let plane = store_of(&api)?;
+    let fleet_store = store_of(&api)?;
     let key = key(&conversation)?;
     let erased = if all {
-        api.while_connected(election::wait(&api.0.env, Box::pin(inbox::erase_all(&api.0.env, &plane, &key)))).await?
+        api.while_connected(failover::wait(&api.0.env, Box::pin(inbox::erase_all(&api.0.env, &fleet_store, &key))))
+            .await?
     } else {
-        let seats = Box::pin(async { on!(&plane, store => store.conversations().erase(&key).await) });
-        election::wait(&api.0.env, seats).await.map(|seats| Erased { seats, all: None })
+        let seats = Box::pin(async { fleet_store.conversations().erase(&key).await });
+        failover::wait(&api.0.env, seats).await.map(|seats| Erased { seats, all: None })
     };
     let erased = erased.map_err(refused)?;
     tracing::info!(by, seats = erased.seats.len(), all, "conversation_erased");

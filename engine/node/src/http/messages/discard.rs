@@ -1,6 +1,6 @@
 //! Drops waiting deliveries and dead letters. One request works for a bounded time, and names the ids that are left.
 //!
-//! Uses [`crate::inbox`]. Tests: in this file, and `engine/node/tests/http/messages.rs`.
+//! Uses [`crewlet_agents::inbox`]. Tests: in this file, and `engine/node/tests/http/messages.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,19 +9,18 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use coordproto::answer::Error;
-use coordproto::record::delivery::Waiting;
-use coordproto::record::keyed::Keyed;
+use coordproto::record::keyed::KeyedRecord;
+use crewlet_agents::inbox;
 use engine::env::{Env, Instant};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use nodeproto::api::messages::{Dropped, Selection};
+use nodeproto::record::delivery::Waiting;
 
 use super::{check_seat, refused};
-use crate::api::messages::{Dropped, Selection};
 use crate::control::Control;
 use crate::http::auth::Operator;
 use crate::http::extract::JsonBody;
-use crate::http::{Api, ApiError, Plane};
-use crate::inbox;
-use crate::plane::on;
+use crate::http::{Api, ApiError, ControlPlane};
 
 /// The most drops at once. Each needs a quorum, and renewals share the brokers.
 const AT_ONCE: usize = 16;
@@ -40,7 +39,7 @@ const END_WITHIN: Duration = Duration::from_secs(10);
 pub(in crate::http) async fn discard(
     Operator(by): Operator,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(handle): Path<String>,
     JsonBody(selection): JsonBody<Selection>,
 ) -> Result<Json<Dropped>, ApiError> {
@@ -49,13 +48,13 @@ pub(in crate::http) async fn discard(
         return Err(ApiError::new(StatusCode::BAD_REQUEST, "bad_request").detail(why));
     }
     let env = &control.deps().env;
-    let plane = &control.deps().plane;
+    let fleet_store = &control.deps().fleet_store;
     let seat = &*handle;
     let by = &*by;
     let until = env.now() + BEGIN_WITHIN;
     let work = async {
         let ids = select(&control, seat, selection).await?;
-        let one = |id: String| Box::pin(async move { inbox::discard(env, plane, seat, &id, by).await });
+        let one = |id: String| Box::pin(async move { inbox::discard(env, fleet_store, seat, &id, by).await });
         Ok::<_, Error>(each(env, ids, until, one).await)
     };
     let result = api.while_connected(Box::pin(work)).await?.map_err(refused)?;
@@ -69,16 +68,16 @@ pub(in crate::http) async fn discard(
 
 /// The selected ids, each once. An invalid one refuses the request before anything is dropped.
 async fn select(control: &Control, seat: &str, selection: Selection) -> Result<Vec<String>, Error> {
-    let plane = &control.deps().plane;
+    let fleet_store = &control.deps().fleet_store;
     let Selection { mut ids, waiting, dead_letters } = selection;
     for id in &ids {
         Waiting::key_of((seat, id))?;
     }
     if waiting {
-        ids.extend(on!(plane, store => store.inbox().waiting_ids(seat).await)?);
+        ids.extend(fleet_store.inbox().waiting_ids(seat).await?);
     }
     if dead_letters {
-        ids.extend(on!(plane, store => store.inbox().dead_ids(seat).await)?);
+        ids.extend(fleet_store.inbox().dead_ids(seat).await?);
     }
     let mut seen = BTreeSet::new();
     ids.retain(|id| seen.insert(id.clone()));

@@ -1,25 +1,24 @@
 //! The conversation of a seat, what waits for it, and its dead letters.
 //!
-//! Uses [`crate::inbox`] and the seat's history. Tests: `engine/node/tests/node/run/answers.rs`.
+//! Uses [`crewlet_agents::inbox`] and the seat's history. Tests: `engine/node/tests/node/run/answers.rs`.
 
 use axum::Json;
 use axum::extract::{Path, Query, State};
 use coordproto::answer::Error;
-use coordproto::record::delivery::Delivery;
-use coordproto::record::outcome::End;
 use coordproto::record::status::cut;
+use crewlet_agents::inbox::{self, Found};
 use futures_util::future::try_join_all;
+use nodeproto::api::seats::{DeadRow, SeatLog, WaitingRow};
+use nodeproto::record::delivery::Delivery;
+use nodeproto::record::outcome::End;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use super::{check_seat, refused};
-use crate::api::seats::{DeadRow, SeatLog, SeatState, WaitingRow, Why};
+use super::{check_seat, refused, why};
 use crate::control::Control;
 use crate::http::auth::{Denied, Operator, Viewer};
 use crate::http::extract::{self, Warnings};
-use crate::http::{Api, ApiError, Plane};
-use crate::inbox::{self, Found};
-use crate::plane::on;
+use crate::http::{Api, ApiError, ControlPlane};
 
 /// How many waiting deliveries and dead letters are listed by default, and at most.
 const LISTED: (usize, usize) = (20, 100);
@@ -47,7 +46,7 @@ pub(in crate::http) async fn show(
     _viewer: Viewer,
     operator: Result<Operator, Denied>,
     State(api): State<Api>,
-    Plane(control): Plane,
+    ControlPlane(control): ControlPlane,
     Path(handle): Path<String>,
     Query(Limit { limit }): Query<Limit>,
 ) -> Result<(Warnings, Json<SeatLog>), ApiError> {
@@ -67,36 +66,36 @@ pub(in crate::http) async fn show(
 pub(in crate::http) async fn log(
     viewer: Viewer,
     api: State<Api>,
-    plane: Plane,
+    fleet_store: ControlPlane,
     handle: Path<String>,
     limit: Query<Limit>,
 ) -> Result<(Warnings, Json<SeatLog>), ApiError> {
-    show(viewer, Err(Denied::NoToken), api, plane, handle, limit).await
+    show(viewer, Err(Denied::NoToken), api, fleet_store, handle, limit).await
 }
 
 async fn read(control: &Control, seat: &str, limit: usize) -> Result<SeatLog, Error> {
-    let plane = &control.deps().plane;
+    let fleet_store = &control.deps().fleet_store;
     // The inbox comes first: a turn that ends meanwhile then shows twice, and is never missing.
-    let rows = on!(plane, store => store.inbox().waiting(seat, limit).await)?;
+    let rows = fleet_store.inbox().waiting(seat, limit).await?;
     let (waiting, waiting_count) = if rows.is_empty() {
         (Vec::new(), Some(0))
     } else {
-        let count = on!(plane, store => store.inbox().waiting_count(seat).await)?;
-        let state = SeatState::read(control, seat).await;
+        let count = fleet_store.inbox().waiting_count(seat).await?;
+        let state = why::read_seat(control, seat).await;
         let row = |Delivery { id, from, text, at }, conversation| {
             let text = cut(&text, TEXT_BYTES_MAX).into_owned();
-            let waiting = Why::of(&state, &id);
+            let waiting = why::of_delivery(&state, &id);
             WaitingRow { id, from, at, text, waiting, conversation }
         };
         (rows.into_iter().map(|letter| row(letter.record.delivery, letter.record.conversation)).collect(), count)
     };
-    let history = on!(plane, store => store.histories().get((seat, None)).await)?;
+    let history = fleet_store.histories().get((seat, None)).await?;
     let (exchanges, calls) = history.map(|row| (row.record.exchanges, row.record.calls)).unwrap_or_default();
-    let mut dead = on!(plane, store => store.inbox().dead_ids(seat).await)?;
+    let mut dead = fleet_store.inbox().dead_ids(seat).await?;
     let dead_letter_count = dead.len();
     dead.truncate(limit);
     let letters = dead.into_iter().map(|id| async move {
-        Ok::<_, Error>(match inbox::find(plane, seat, &id).await? {
+        Ok::<_, Error>(match inbox::find(fleet_store, seat, &id).await? {
             Found::Ended(outcome) if outcome.end == End::DeadLetter => {
                 Some(DeadRow { id, given_up_at: outcome.at, error: outcome.error, conversation: outcome.conversation })
             }

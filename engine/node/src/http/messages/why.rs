@@ -1,84 +1,74 @@
 //! Why a delivery has not ended: what the store and the seat's holder say, as one reason.
 //!
-//! Uses [`crate::observe::waits::holder`]. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
+//! Uses [`crewlet_state::observe::waits::holder`]. Tests: in this file, and `engine/node/tests/node/run/answers.rs`.
 
-use coordproto::wait::{SeatWork, Wait};
+use crewlet_state::observe::waits::holder;
+use nodeproto::api::seats::{SeatPlacement, SeatState, Why};
+use nodeproto::wait::{SeatWork, Wait};
 
-use crate::api::seats::{SeatPlacement, SeatState, Why};
 use crate::control::Control;
-use crate::observe::waits::holder;
 
 /// The reason of a delivery that a turn works now.
 pub(crate) const RUNNING: &str = "running";
 
-impl Why {
-    pub(super) fn new(reason: &str, why: impl Into<String>) -> Why {
-        Why { reason: reason.to_owned(), why: why.into(), since: None }
-    }
-
-    /// Why the delivery `id` waits, given what [`SeatState::read`] returned.
-    pub(super) fn of(seat: &Result<Option<SeatState>, engine::Error>, id: &str) -> Why {
-        match seat {
-            Ok(Some(seat)) => seat.why(id),
-            Ok(None) => Why::new("no_seat", "the company that this node serves has no such seat"),
-            Err(unknown) => Why::new("unknown", unknown.to_string()),
-        }
+/// Why the delivery `id` waits, given what [`read_seat`] returned.
+pub(super) fn of_delivery(seat: &Result<Option<SeatState>, engine::Error>, id: &str) -> Why {
+    match seat {
+        Ok(Some(seat)) => in_seat(seat, id),
+        Ok(None) => Why::new("no_seat", "the company that this node serves has no such seat"),
+        Err(unknown) => Why::new("unknown", unknown.to_string()),
     }
 }
 
-impl SeatState {
-    /// Reads the seat's records, and asks its holder. `None` for a seat that the company does not have.
-    pub(in crate::http) async fn read(control: &Control, seat: &str) -> Result<Option<SeatState>, engine::Error> {
-        let Some(placement) = Box::pin(control.placement(seat)).await? else { return Ok(None) };
-        let deps = control.deps();
-        let work = match &placement.holder {
-            Some(node) => holder::ask(&deps.env, deps.plane.broadcast(), node, seat).await,
-            None => None,
-        };
-        Ok(Some(SeatState { placement, work }))
-    }
+/// Reads the seat's records, and asks its holder. `None` for a seat that the company does not have.
+pub(in crate::http) async fn read_seat(control: &Control, seat: &str) -> Result<Option<SeatState>, engine::Error> {
+    let Some(placement) = Box::pin(control.placement(seat)).await? else { return Ok(None) };
+    let deps = control.deps();
+    let work = match &placement.holder {
+        Some(node) => holder::ask(&deps.env, deps.fleet_store.broadcast(), node, seat).await,
+        None => None,
+    };
+    Ok(Some(SeatState { placement, work }))
+}
 
-    fn why(&self, id: &str) -> Why {
-        let SeatPlacement { holder, paused, braked, nodes, .. } = &self.placement;
-        let node = holder.as_deref().unwrap_or_default();
-        let work = self.work.as_ref();
-        let wait = work.and_then(|work| {
-            // While turns run, a wait of one conversation may not be this delivery's.
-            let applies = |wait: &&Wait| work.running.is_empty() || !work.aside.values().any(|aside| aside == *wait);
-            work.aside.get(id).or_else(|| work.wait.as_ref().filter(applies))
-        });
-        if work.is_some_and(|work| work.running.iter().any(|running| running == id)) {
-            let before = wait.map(|wait| format!("; before that it waited: {}", wait.why));
-            return Why::new(RUNNING, format!("a turn on {node} works it{}", before.unwrap_or_default()));
+fn in_seat(state: &SeatState, id: &str) -> Why {
+    let SeatPlacement { holder, paused, braked, nodes, .. } = &state.placement;
+    let node = holder.as_deref().unwrap_or_default();
+    let work = state.work.as_ref();
+    let wait = work.and_then(|work| {
+        // While turns run, a wait of one conversation may not be this delivery's.
+        let applies = |wait: &&Wait| work.running.is_empty() || !work.aside.values().any(|aside| aside == *wait);
+        work.aside.get(id).or_else(|| work.wait.as_ref().filter(applies))
+    });
+    if work.is_some_and(|work| work.running.iter().any(|running| running == id)) {
+        let before = wait.map(|wait| format!("; before that it waited: {}", wait.why));
+        return Why::new(RUNNING, format!("a turn on {node} works it{}", before.unwrap_or_default()));
+    }
+    if let Some(pause) = paused {
+        return Why {
+            since: Some(pause.at),
+            ..Why::new("paused", format!("{} paused the seat: {}", pause.by, pause.why))
+        };
+    }
+    if let Some(brake) = braked {
+        let ended = brake.ended.join(", ");
+        let until = brake.until;
+        return Why::new("braked", format!("the seat ended {ended}, and waits until {until:.0}"));
+    }
+    if let Some(wait) = wait {
+        let mut others = work.iter().filter(|work| !work.aside.contains_key(id)).flat_map(|work| &work.aside);
+        let of = others.find(|(_, aside)| *aside == wait).map_or("", |_| " (for an earlier message)");
+        return Why { since: Some(wait.since), ..Why::new(wait.reason.name(), wait.why.clone() + of) };
+    }
+    match work {
+        None if holder.is_some() => Why::new("unknown", format!("{node} holds the seat, and does not answer")),
+        None if nodes.iter().any(|node| node.may_hold) => Why::new("no_holder", "no node holds the seat yet"),
+        None => Why::new("no_holder", "no live node may hold the seat"),
+        Some(work) if !work.running.is_empty() => {
+            Why::new("behind", format!("a turn on {node} works earlier deliveries"))
         }
-        if let Some(pause) = paused {
-            return Why {
-                since: Some(pause.at),
-                ..Why::new("paused", format!("{} paused the seat: {}", pause.by, pause.why))
-            };
-        }
-        if let Some(brake) = braked {
-            let ended = brake.ended.join(", ");
-            let until = brake.until;
-            return Why::new("braked", format!("the seat ended {ended}, and waits until {until:.0}"));
-        }
-        if let Some(wait) = wait {
-            let mut others = work.iter().filter(|work| !work.aside.contains_key(id)).flat_map(|work| &work.aside);
-            let of = others.find(|(_, aside)| *aside == wait).map_or("", |_| " (for an earlier message)");
-            return Why { since: Some(wait.since), ..Why::new(wait.reason.name(), wait.why.clone() + of) };
-        }
-        match work {
-            None if holder.is_some() => Why::new("unknown", format!("{node} holds the seat, and does not answer")),
-            None if nodes.iter().any(|node| node.may_hold) => Why::new("no_holder", "no node holds the seat yet"),
-            None => Why::new("no_holder", "no live node may hold the seat"),
-            Some(work) if !work.running.is_empty() => {
-                Why::new("behind", format!("a turn on {node} works earlier deliveries"))
-            }
-            Some(SeatWork { held_back: Some(why), .. }) => {
-                Why::new("held_back", format!("{node} starts no turn: {why}"))
-            }
-            Some(_) => Why::new("next", format!("{node} holds the seat, and has not begun its next turn")),
-        }
+        Some(SeatWork { held_back: Some(why), .. }) => Why::new("held_back", format!("{node} starts no turn: {why}")),
+        Some(_) => Why::new("next", format!("{node} holds the seat, and has not begun its next turn")),
     }
 }
 
@@ -114,7 +104,7 @@ mod tests {
         for (fields, reason, text) in cases {
             let mut seat = json!({"seat": "a", "holder": "n1", "nodes": []});
             seat.as_object_mut().unwrap().extend(fields.as_object().unwrap().clone());
-            let why = serde_json::from_value::<SeatState>(seat).unwrap().why("m");
+            let why = in_seat(&serde_json::from_value(seat).unwrap(), "m");
             assert!(why.reason == reason && why.why.contains(text), "{fields}: {why:?}");
         }
     }

@@ -10,18 +10,17 @@ use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Landing, Unknown};
 use coordproto::clock::TOLERATED;
-use coordproto::record::charge::{ChargeRecord, Progress, Receipt, Spent};
-use coordproto::reserve::{self, Hold};
+use coordproto::record::charge::{ChargeProgress, ChargeReceipt, ChargeRecord, Spent};
+use coordproto::reserve::{self, TokenHold};
 use coordproto::tally::Ceilings;
 use coordproto::window::{Period, Windows};
+use crewlet_state::applied::{Applied, Runtime};
+use crewlet_state::fleet_store::FleetStore;
 use engine::coordination::once::IdError;
 use engine::env::Env;
 use engine::slots::budgets::{self, Caps, NoRoom, Terms};
 use futures_util::future::{OptionFuture, join};
 use jiff::Timestamp;
-
-use crate::plane::{Plane, on};
-use crate::runtime::{Applied, Runtime};
 
 /// Why a budget was neither read nor charged.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -87,19 +86,19 @@ impl From<IdError> for BudgetError {
     }
 }
 
-type Charged = Result<Receipt, BudgetError>;
+type Charged = Result<ChargeReceipt, BudgetError>;
 
 /// The budgets of the applied company. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Charges {
     env: Env,
-    plane: Plane,
+    fleet_store: FleetStore,
     runtime: Runtime,
 }
 
 impl Charges {
-    pub(crate) fn new(env: Env, plane: Plane, runtime: Runtime) -> Charges {
-        Charges { env, plane, runtime }
+    pub(crate) fn new(env: Env, fleet_store: FleetStore, runtime: Runtime) -> Charges {
+        Charges { env, fleet_store, runtime }
     }
 
     /// What the company has spent, and one of its seats.
@@ -108,8 +107,7 @@ impl Charges {
         let (windows, now) = self.windows(&applied)?;
         let own = seat.map(|seat| ceilings(&applied, seat)).transpose()?;
         let windows = &windows;
-        let meter =
-            |seat| async move { on!(&self.plane, store => Box::pin(store.budgets().meter(seat, windows, now)).await) };
+        let meter = |seat| async move { Box::pin(self.fleet_store.budgets().meter(seat, windows, now)).await };
         let (org, of_seat) = join(meter(None), OptionFuture::from(seat.map(|_| meter(seat)))).await;
         let org = org?;
         let of_seat = of_seat.transpose()?;
@@ -124,10 +122,12 @@ impl Charges {
         let charges = self.clone();
         let record = ChargeRecord::begun(format!("{:016x}", self.env.random()), seat.clone(), tokens);
         let count =
-            Box::pin(async move { charges.count(&applied, seat.as_deref(), tokens).await.map(Progress::Counted) });
+            Box::pin(
+                async move { charges.count(&applied, seat.as_deref(), tokens).await.map(ChargeProgress::Counted) },
+            );
         let is_in_doubt = |error: &BudgetError| matches!(error, BudgetError::InDoubt(_));
-        match on!(&self.plane, store => store.count_once((id, record), count, is_in_doubt).await)? {
-            Progress::Counted(receipt) => Ok(receipt),
+        match self.fleet_store.count_once((id, record), count, is_in_doubt).await? {
+            ChargeProgress::Counted(receipt) => Ok(receipt),
             _ => Err(BudgetError::IdReused),
         }
     }
@@ -139,7 +139,7 @@ impl Charges {
         seat: Option<&str>,
         tokens: u64,
         ttl: Option<Duration>,
-    ) -> Result<Result<Hold, NoRoom>, BudgetError> {
+    ) -> Result<Result<TokenHold, NoRoom>, BudgetError> {
         let applied = self.for_writes()?;
         let own = seat.map(|seat| ceilings(&applied, seat)).transpose()?.unwrap_or_default();
         if !applied.company.reserves(seat) {
@@ -148,14 +148,13 @@ impl Charges {
         let mut terms = Terms::new(seat, tokens, Caps { org: applied.company.budget, seat: own });
         let (windows, now) = self.windows(&applied)?;
         terms.ttl = ttl.unwrap_or(terms.ttl);
-        Ok(on!(&self.plane, store => Box::pin(store.reserve(id, &terms, &windows, now)).await)?)
+        Ok(Box::pin(self.fleet_store.reserve(id, &terms, &windows, now)).await?)
     }
 
     /// Counts the real tokens of a reservation, also after its seat or the setting is gone.
-    pub(crate) async fn settle(&self, id: &str, tokens: u64) -> Result<Hold, BudgetError> {
+    pub(crate) async fn settle(&self, id: &str, tokens: u64) -> Result<TokenHold, BudgetError> {
         let (windows, now) = self.windows(&*self.for_writes()?)?;
-        on!(&self.plane, store => Box::pin(store.settle(id, tokens, &windows, now)).await)?
-            .ok_or(BudgetError::NoSuchReservation)
+        Box::pin(self.fleet_store.settle(id, tokens, &windows, now)).await?.ok_or(BudgetError::NoSuchReservation)
     }
 
     /// The company, unless this node's clock is in another day.
@@ -163,7 +162,7 @@ impl Charges {
         let applied = self.applied()?;
         let day = |now| Windows::at(now, &applied.company.time_zone).map(|windows| windows[Period::Day].label);
         let own = self.env.wall();
-        let fleet = self.plane.time(&self.env);
+        let fleet = self.fleet_store.time(&self.env);
         if own.duration_since(fleet).unsigned_abs() > TOLERATED && day(own) != day(fleet) {
             return Err(BudgetError::WrongClock);
         }
@@ -171,7 +170,7 @@ impl Charges {
     }
 
     fn windows(&self, applied: &Applied) -> Result<(Windows, Timestamp), BadArgument> {
-        let now = self.plane.time(&self.env);
+        let now = self.fleet_store.time(&self.env);
         Ok((Windows::at(now, &applied.company.time_zone)?, now))
     }
 
@@ -183,7 +182,7 @@ impl Charges {
         let (windows, now) = self.windows(applied)?;
         let own = seat.map(|seat| ceilings(applied, seat)).transpose()?.unwrap_or_default();
         let caps = Caps { org: applied.company.budget, seat: own };
-        Ok(on!(&self.plane, store => store.budgets().charge_for_receipt(seat, tokens, &windows, &caps, now).await)?)
+        Ok(self.fleet_store.budgets().charge_for_receipt(seat, tokens, &windows, &caps, now).await?)
     }
 }
 

@@ -16,14 +16,14 @@ use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
 use coordproto::record::lease::TenureValue;
 use coordproto::slot::DUTY_TTL_MAX;
+use crewlet_state::fleet_store::FleetStore;
 use engine::coordination::waiters::{WaitError, WaitLimits};
 use engine::env::{Env, Instant};
-use engine::lease::{Grant, Occupant};
+use engine::lease::{CurrentHolder, DelegatedGrant};
 use sha2::{Digest, Sha256};
 
 use self::observers::Watches;
 pub(crate) use self::observers::{OBSERVERS_MAX, Snapshot, Target};
-use crate::plane::{Plane, on};
 
 /// The longest wait of one acquire. The rest of the request's time is for the last claim.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(20);
@@ -56,7 +56,7 @@ pub(crate) const DEFAULT_CLASS: &str = "lock";
 const RESERVED: [&str; 3] = ["seat", "node", "worker"];
 
 /// Yes with the stored write, or no with the resource's holder.
-pub(crate) type Answer = Result<Grant, Occupant>;
+pub(crate) type Answer = Result<DelegatedGrant, CurrentHolder>;
 
 /// Why there is neither a yes nor a no.
 #[derive(Debug, PartialEq, thiserror::Error)]
@@ -86,7 +86,6 @@ impl From<WaitError> for LeaseError {
             WaitError::LimitOfOneLease => LeaseError::Busy { most: WAITERS_OF_LEASE_MAX, what: "one lease" },
             WaitError::LimitOfAllLeases => LeaseError::Busy { most: WAITERS_MAX, what: "any lease" },
             WaitError::Store(error) => LeaseError::Store(error),
-            _ => unreachable!("this build knows every end of a wait"),
         }
     }
 }
@@ -185,13 +184,13 @@ fn hex(bytes: &[u8]) -> String {
 #[derive(Clone)]
 pub(crate) struct Leases {
     env: Env,
-    plane: Plane,
+    fleet_store: FleetStore,
     watches: Watches,
 }
 
 impl Leases {
-    pub(crate) fn new(env: Env, plane: Plane) -> Leases {
-        Leases { watches: Watches::default(), env, plane }
+    pub(crate) fn new(env: Env, fleet_store: FleetStore) -> Leases {
+        Leases { watches: Watches::default(), env, fleet_store }
     }
 
     /// Claims a lease, and tries again up to `until`. Dropping the future ends the wait, and rolls a claim under way back.
@@ -204,26 +203,26 @@ impl Leases {
     ) -> Result<Answer, LeaseError> {
         let request = terms.request(name)?;
         let limits = WaitLimits::new(WAITERS_OF_LEASE_MAX, WAITERS_MAX);
-        Ok(on!(&self.plane, store => store.queued().acquire(&request, until, limits, &is_stopping).await)?)
+        Ok(self.fleet_store.queued().acquire(&request, until, limits, &is_stopping).await?)
     }
 
     pub(crate) async fn renew(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
-        Ok(on!(&self.plane, store => store.queued().renew(&name.0, token, name.is_holder(secret)).await)?)
+        Ok(self.fleet_store.queued().renew(&name.0, token, name.is_holder(secret)).await?)
     }
 
     /// Bars the renewals of any holder, and returns about how long its lease still lasts.
-    pub(crate) async fn bar(&self, name: &Name, token: u64) -> Result<Result<Duration, Occupant>, LeaseError> {
-        Ok(on!(&self.plane, store => store.delegated().bar(&name.0, token).await)?)
+    pub(crate) async fn bar(&self, name: &Name, token: u64) -> Result<Result<Duration, CurrentHolder>, LeaseError> {
+        Ok(self.fleet_store.delegated().bar(&name.0, token).await?)
     }
 
     /// Releases for any holder, which may still work.
     pub(crate) async fn end(&self, name: &Name, token: u64) -> Result<Answer, LeaseError> {
-        Ok(on!(&self.plane, store => store.queued().end(&name.0, token).await)?)
+        Ok(self.fleet_store.queued().end(&name.0, token).await?)
     }
 
     pub(crate) async fn release(&self, name: &Name, token: u64, secret: &str) -> Result<Answer, LeaseError> {
         check_secret(secret)?;
-        Ok(on!(&self.plane, store => store.queued().release(&name.0, token, name.is_holder(secret)).await)?)
+        Ok(self.fleet_store.queued().release(&name.0, token, name.is_holder(secret)).await?)
     }
 }

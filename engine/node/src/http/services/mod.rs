@@ -1,15 +1,16 @@
 //! What the routes work with, and the services that only they use.
 //!
-//! Uses [`crate::control`] and [`crate::cluster`]. Tests: named in each module.
+//! Uses [`crate::control`] and [`crewlet_cluster`]. Tests: named in each module.
 
 pub(crate) mod charges;
 pub(crate) mod leases;
 pub(crate) mod views;
 
+use crewlet_cluster::backup::Site;
+use crewlet_cluster::members::Members;
+
 use self::charges::Charges;
 use self::leases::Leases;
-use crate::cluster::backup::Site;
-use crate::cluster::members::Members;
 use crate::control::{Control, Dependencies};
 
 /// The services of the API. It gets them whole, and loses them together.
@@ -35,9 +36,14 @@ impl Services {
     }
 
     pub(crate) fn all(control: Control, members: Option<Members>) -> Services {
-        let Dependencies { env, plane, local, keyring, runtime } = control.deps().clone();
-        let charges = Charges::new(env.clone(), plane.clone(), runtime);
-        let clients = Some(Clients { leases: Leases::new(env.clone(), plane.clone()), charges });
-        Services { site: Site { env, plane, local: Some(local), keyring }, members, control: Some(control), clients }
+        let Dependencies { env, fleet_store, local, keyring, runtime } = control.deps().clone();
+        let charges = Charges::new(env.clone(), fleet_store.clone(), runtime);
+        let clients = Some(Clients { leases: Leases::new(env.clone(), fleet_store.clone()), charges });
+        Services {
+            site: Site { env, fleet_store, local: Some(local), keyring },
+            members,
+            control: Some(control),
+            clients,
+        }
     }
 }

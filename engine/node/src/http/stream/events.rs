@@ -1,17 +1,17 @@
 //! The messages of this node's event log for one client: events, cursors and gaps.
 //!
-//! Uses the cursors of [`crate::local`], and sends no request to the brokers. Tests: `engine/node/tests/node/live/events.rs`.
+//! Uses the cursors of [`crewlet_state::database`], and sends no request to the brokers. Tests: `engine/node/tests/node/live/events.rs`.
 
 use std::time::Duration;
 
+use crewlet_state::database::{Cursor, EventRow, Gap, OPERATOR_ACTION, Page};
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use tokio::sync::watch;
 
 use super::message::Frame;
-use crate::api::stream::{Empty, Message, Why};
-use crate::http::{Api, Plane};
-use crate::local::{Cursor, EventRow, Gap, OPERATOR_ACTION, Page};
+use crate::http::stream::replies::{Empty, Message, Why};
+use crate::http::{Api, ControlPlane};
 
 /// The wait after a new event, so that a busy node reads its log for a client at most ten times a second.
 const GATHER: Duration = Duration::from_millis(100);
@@ -83,8 +83,8 @@ impl Follower {
     }
 
     async fn read(&mut self) -> Result<Page, String> {
-        let local = match Plane::of(&self.api) {
-            Ok(Plane(control)) => control.deps().local.clone(),
+        let local = match ControlPlane::of(&self.api) {
+            Ok(ControlPlane(control)) => control.deps().local.clone(),
             Err(refusal) => return Err(refusal.detail.unwrap_or_default().into()),
         };
         // The subscription comes first, so that no event falls between the read and the wait.

@@ -3,10 +3,10 @@
 //! Uses the rows of [`crate::http::events`]. Tests: `engine/node/tests/node/live.rs`.
 
 use axum::body::Bytes;
+use crewlet_state::database::Cursor;
 use serde::Serialize;
 
-use crate::api::stream::{Message, Name, View};
-use crate::local::Cursor;
+use crate::http::stream::replies::{Message, Name, View};
 
 /// The bytes of whole messages. A view's value is a piece that all clients share.
 pub(super) type Frame = Vec<Bytes>;

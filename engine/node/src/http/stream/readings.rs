@@ -10,17 +10,17 @@ use axum::body::Bytes;
 use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use coordproto::fault::Kind;
+use crewlet_cluster::status;
 use futures_util::FutureExt;
+use nodeproto::api::fleet::Margin;
+use nodeproto::fault::Kind;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::api::fleet::Margin;
-use crate::api::stream::{Name, Refusal};
 use crate::http::auth::{Reader, Viewer};
 use crate::http::services::views::{Content, PAUSE, Views, Watch};
-use crate::http::{Api, ApiError, Plane, config, dead_letters, fleet, messages, probes};
-use crate::status;
+use crate::http::stream::replies::{Name, Refusal};
+use crate::http::{Api, ApiError, ControlPlane, config, dead_letters, fleet, messages, probes};
 
 /// The pause of the margin, which asks every member, and of the dead letters, which are read one by one.
 const COSTLY_PAUSE: Duration = Duration::from_secs(10);
@@ -146,7 +146,7 @@ async fn guarded<T>(read: impl Future<Output = Result<T, ApiError>>) -> Result<T
 async fn call(api: &Api, name: Name, seat: String, margin: Option<Watch<MarginReading>>) -> Result<Reply, ApiError> {
     let reader = Reader::WITH_TOKEN;
     let state = State(api.clone());
-    let plane = Plane::of(api);
+    let fleet_store = ControlPlane::of(api);
     // A leader that is cut off answers for up to 20 s more, with leases that seem to have ended.
     let lost = api.faults().all().into_iter().find(|fault| fault.kind == Kind::NoQuorum);
     if let Some(lost) = lost.filter(|_| name != Name::Health) {
@@ -155,22 +155,23 @@ async fn call(api: &Api, name: Name, seat: String, margin: Option<Watch<MarginRe
     Ok(match name {
         Name::Health => Reply::of(probes::health(state).await),
         Name::Fleet => {
-            let Json(mut report) = fleet::fleet(reader, state, plane?, query("/")).await?;
-            report.add_margin(newest_margin(api, margin).await, &crate::http::store::store_of(api)?);
+            let Json(mut report) = fleet::fleet(reader, state, fleet_store?, query("/")).await?;
+            let margin = newest_margin(api, margin).await;
+            crewlet_cluster::status::fleet::add_margin(&mut report, margin, &crate::http::store::store_of(api)?);
             Reply::redacted(report, fleet::redact_fleet)
         }
-        Name::Budgets => Reply::of(fleet::budgets(reader, plane?).await?),
-        Name::Rollout => Reply::of(config::active_rollout(Viewer, plane?).await?),
-        Name::Changes => Reply::of(fleet::changes(reader, state, plane?, query("/?since=1d")).await?),
-        Name::DeadLetters => Reply::of(dead_letters::dead_letters(Viewer, plane?, query("/?limit=100")).await?.1),
-        Name::Seat => Reply::redacted(fleet::placement(reader, plane?, Path(seat)).await?.0, fleet::redact_seat),
-        Name::SeatLog => Reply::of(messages::log::log(Viewer, state, plane?, Path(seat), query("/")).await?.1),
+        Name::Budgets => Reply::of(fleet::budgets(reader, fleet_store?).await?),
+        Name::Rollout => Reply::of(config::active_rollout(Viewer, fleet_store?).await?),
+        Name::Changes => Reply::of(fleet::changes(reader, state, fleet_store?, query("/?since=1d")).await?),
+        Name::DeadLetters => Reply::of(dead_letters::dead_letters(Viewer, fleet_store?, query("/?limit=100")).await?.1),
+        Name::Seat => Reply::redacted(fleet::placement(reader, fleet_store?, Path(seat)).await?.0, fleet::redact_seat),
+        Name::SeatLog => Reply::of(messages::log::log(Viewer, state, fleet_store?, Path(seat), query("/")).await?.1),
     })
 }
 
 async fn read_margin(api: Api) -> MarginReading {
     let read = async {
-        let Plane(control) = Plane::of(&api)?;
+        let ControlPlane(control) = ControlPlane::of(&api)?;
         status::margin::now((&control).into()).await.map_err(ApiError::unavailable)
     };
     guarded(Box::pin(read)).await.map_err(|error| error.detail.as_deref().unwrap_or(&error.error).to_owned())

@@ -11,8 +11,8 @@ use futures_util::stream::{self, BoxStream};
 
 use super::message::Frame;
 use super::readings::Reply;
-use crate::api::stream::{Message, Name, Refusal, View};
 use crate::http::services::views::{Reading, Watch};
+use crate::http::stream::replies::{Message, Name, Refusal, View};
 
 /// The only message of a view that the client may not read.
 pub(super) fn denied(env: &Env, name: Name, refusal: &Refusal) -> BoxStream<'static, Frame> {

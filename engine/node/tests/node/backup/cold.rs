@@ -61,10 +61,10 @@ async fn cold_copy_of_three_members_repeats_no_token_or_epoch() {
 /// A node died after the lift had purged the configuration. Another node, without a note, finds its marker.
 #[tokio::test(flavor = "multi_thread")]
 async fn floors_that_a_dead_node_began_are_finished_by_the_next_one() {
-    use coordproto::backup::Cursor;
-    use coordproto::backup::marker::{self, Marker, Phase};
     use coordproto::key::Key;
-    use engine::store::{Write, bulk};
+    use coordproto::listing::PageCursor;
+    use engine::store::{WriteContent, bulk};
+    use nodeproto::backup::marker::{self, Marker, Phase};
 
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = External::start(dir.path()).await;
@@ -72,14 +72,14 @@ async fn floors_that_a_dead_node_began_are_finished_by_the_next_one() {
     fleet.node.stop().await;
     let before = fleet.store.config().target().await.unwrap().unwrap();
     let bucket = |name: &str| &fleet.store.buckets().iter().find(|(slot, _)| slot.name == name).unwrap().1;
-    let (records, _) = bulk::page(bucket("config"), Cursor::default()).await.unwrap();
+    let (records, _) = bulk::page(bucket("config"), PageCursor::default()).await.unwrap();
     let aside = records.into_iter().filter_map(|(key, version)| {
-        Some((Key::parse(&format!("restore.config.{key}")).unwrap(), Write::Value(version.value?)))
+        Some((Key::parse(&format!("restore.config.{key}")).unwrap(), WriteContent::Value(version.value?)))
     });
     let mut dead = Marker::default();
     // The clock alone gives no token above this floor.
     (dead.run, dead.phase, dead.floor) = (1, Phase::Filling, 1 << 52);
-    let writes: Vec<_> = aside.chain([(marker::key(), Write::Value(dead.encode()))]).collect();
+    let writes: Vec<_> = aside.chain([(marker::key(), WriteContent::Value(dead.encode()))]).collect();
     bulk::fill(bucket("objects"), &writes, bucket("objects").deadline()).await.unwrap();
     bulk::empty(bucket("config"), dead.floor, bucket("config").deadline()).await.unwrap();
 

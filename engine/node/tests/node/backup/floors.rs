@@ -1,9 +1,9 @@
 //! Fencing tokens in a restored store, and what they cost.
 
-use engine::coordination::Options;
+use engine::coordination::CoordinationOptions;
 use engine::lease::{CHECK_LIFETIME, raise_bases};
-use engine::store::counting::Counting;
-use engine::store::memory::Memory;
+use engine::store::counting::CountingStore;
+use engine::store::memory::MemoryStore;
 
 use super::*;
 use crate::program::Member;
@@ -60,11 +60,12 @@ async fn restored_program_has_higher_shard_tokens_and_the_spend_of_the_backup() 
 #[tokio::test(start_paused = true)]
 async fn claim_after_a_raised_base_costs_more_only_the_first_time() {
     let env = Env::seeded(1);
-    let options = || Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: Duration::from_secs(45) };
-    let memory = Memory::new(env.clone());
-    let restorer = Coordination::open(env.clone(), &memory, options()).await.unwrap();
-    let counting = Counting::new(memory);
-    let claimer = Coordination::open(env.clone(), &counting, options()).await.unwrap();
+    let options =
+        || CoordinationOptions { node: None, prefix: "t".into(), replicas: 1, lease_ttl: Duration::from_secs(45) };
+    let memory = MemoryStore::new(env.clone());
+    let restorer = FleetStore::open(env.clone(), &memory, options()).await.unwrap();
+    let counting = CountingStore::new(memory);
+    let claimer = FleetStore::open(env.clone(), &counting, options()).await.unwrap();
     let claim = async |class: &str, number: u64| {
         let name = format!("{class}:{number}");
         let _earlier = counting.take();

@@ -5,23 +5,24 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use coordproto::key::Key;
 use engine::store::nats::NatsBucket;
-use engine::store::{Bucket, Expect, Write, bulk};
+use engine::store::{Bucket, ExpectedRevision, WriteContent, bulk};
 use futures_util::future::{join, join_all};
 
 use super::*;
 
-fn bucket<'a>(store: &'a Coordination, name: &str) -> &'a NatsBucket {
-    &store.buckets().iter().find(|(slot, _)| slot.name == name).unwrap().1
+fn bucket<'a>(store: &'a FleetStore, name: &str) -> &'a NatsBucket {
+    &store.nats().unwrap().all().iter().find(|(slot, _)| slot.name == name).unwrap().1
 }
 
 async fn put(bucket: &NatsBucket, key: &str) {
-    let _stored = bucket.put(&Key::parse(key).unwrap(), Write::Value("{}".into()), Expect::Any).await.unwrap();
+    let _stored =
+        bucket.put(&Key::parse(key).unwrap(), WriteContent::Value("{}".into()), ExpectedRevision::Any).await.unwrap();
 }
 
 async fn fill(bucket: &NatsBucket, class: &str, records: usize, bytes: usize) {
     let (value, numbers) = (bytes::Bytes::from(vec![b'x'; bytes]), (0..records).collect::<Vec<_>>());
     for numbers in numbers.chunks(100) {
-        let record = |number| (Key::parse(&format!("{class}.{number}")).unwrap(), Write::Value(value.clone()));
+        let record = |number| (Key::parse(&format!("{class}.{number}")).unwrap(), WriteContent::Value(value.clone()));
         bulk::fill(bucket, &numbers.iter().map(record).collect::<Vec<_>>(), bucket.deadline()).await.unwrap();
     }
 }
@@ -106,7 +107,7 @@ async fn memory_stays_flat_and_renewals_go_on_up_to_one_gibibyte() {
         let target = External::start(&dir.path().join("target")).await;
         let restored = measured(&target.node, ["restore", text(&backup)]).await;
         let ledger = bucket(&target.store, "ledger");
-        assert_eq!(ledger.standing(ledger.deadline()).await.unwrap().records, mebibytes as u64 * 14 + 1);
+        assert_eq!(ledger.stream_state(ledger.deadline()).await.unwrap().records, mebibytes as u64 * 14 + 1);
         peaks.push([taken, restored].concat());
     }
     assert!(peaks[0].iter().zip(&peaks[1]).all(|(small, large)| *large < small + 96), "{peaks:?}");

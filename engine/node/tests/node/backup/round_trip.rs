@@ -62,7 +62,9 @@ async fn backup_restored_twice_keeps_the_records_and_repeats_no_token_or_epoch()
     let files = Fleet::new(&dir.path().join("three"), 3);
     let nodes = files.start_all().await;
     let store = nodes[0].eventually(async || {
-        engine::connect_to(nodes[0].broker_access("crewlet").unwrap()).await.map_err(|error| error.to_string())
+        FleetStore::connect(engine::connect_to(nodes[0].broker_access("crewlet").unwrap()))
+            .await
+            .map_err(|error| error.to_string())
     });
     let store = store.await;
     let config = program::bucket(&store, &coordproto::slot::CONFIG);
@@ -112,7 +114,7 @@ async fn restore_without_the_key_or_into_a_used_store_is_refused_and_changes_not
 #[tokio::test(flavor = "multi_thread")]
 async fn answer_that_was_sent_during_the_backup_reaches_its_asker_after_a_restore() {
     use coordproto::record::channel::Channel;
-    use coordproto::record::delivery::Delivery;
+    use nodeproto::record::delivery::Delivery;
 
     const ASK: &str = "ask-00c0ffee00c0ffee-1";
     let (dir, provider) = (tempfile::tempdir().unwrap(), Provider::start(|_| Reply::Says("done".to_owned())).await);
@@ -139,7 +141,7 @@ async fn answer_that_was_sent_during_the_backup_reaches_its_asker_after_a_restor
 /// A clock that is behind the tokens of the backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_with_a_slow_clock_is_refused() {
-    use coordproto::backup::Manifest;
+    use nodeproto::backup::Manifest;
 
     let dir = tempfile::tempdir().unwrap();
     let (External { store, node, .. }, backup) = (External::start(dir.path()).await, dir.path().join("backup"));

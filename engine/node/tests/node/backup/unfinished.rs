@@ -83,14 +83,15 @@ async fn pointer_below_an_unfinished_marker_is_not_applied() {
     configure(&source.node, "Acme", "http://127.0.0.1:1").await;
     source.node.must(&["backup", text(&backup)], "").await;
     let active = source.store.config().target().await.unwrap().unwrap();
-    let Ok(engine::slots::config::Payload::Body(body)) = source.store.config().payload(&active.revision).await else {
+    let Ok(engine::slots::config::RevisionBody::Body(body)) = source.store.config().payload(&active.revision).await
+    else {
         panic!("it is active")
     };
     drop(source);
 
     let External { store, node, .. } = External::start(&dir.path().join("target")).await;
     abandon(&node, &backup, &["secrets"]).await;
-    let proposal = coordproto::record::config::Proposal::new(active.revision, active.origin);
+    let proposal = coordproto::record::config::ActivationProposal::new(active.revision, active.origin);
     let _activated = store.config().activate(&proposal, body, store.now()).await.unwrap();
     store.broadcast().send("config.activated", "".into()).await.unwrap();
     // The next restore must wait for the marker's age, which leaves the node time for many polls.
@@ -163,17 +164,18 @@ async fn waiter_from_before_a_restore_gets_a_token_above_the_floor() {
 #[tokio::test(start_paused = true)]
 async fn frozen_attempt_purges_no_record_of_a_later_one() {
     use coordproto::key::Key;
-    use engine::coordination::Options;
-    use engine::store::memory::Memory;
-    use engine::store::{Write, bulk};
+    use engine::coordination::CoordinationOptions;
+    use engine::store::memory::MemoryStore;
+    use engine::store::{WriteContent, bulk};
 
     let env = Env::seeded(1);
-    let options = Options { node: None, prefix: "t".into(), replicas: 1, lease_ttl: Duration::from_secs(45) };
-    let store = Coordination::open(env.clone(), &Memory::new(env.clone()), options).await.unwrap();
+    let options =
+        CoordinationOptions { node: None, prefix: "t".into(), replicas: 1, lease_ttl: Duration::from_secs(45) };
+    let store = FleetStore::open(env.clone(), &MemoryStore::new(env.clone()), options).await.unwrap();
     let (_, secrets) = store.buckets().iter().find(|(slot, _)| slot.name == "secrets").unwrap();
     let (until, key) = (env.now() + Duration::from_secs(4), Key::parse("KEY").unwrap());
     env.sleep(Duration::from_secs(11)).await;
-    bulk::fill(secrets, &[(key.clone(), Write::Value("restored".into()))], secrets.deadline()).await.unwrap();
+    bulk::fill(secrets, &[(key.clone(), WriteContent::Value("restored".into()))], secrets.deadline()).await.unwrap();
 
     bulk::empty(secrets, 0, until).await.unwrap_err();
     assert_eq!(secrets.get(&key).await.unwrap().and_then(|version| version.value), Some("restored".into()));

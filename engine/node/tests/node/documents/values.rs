@@ -173,5 +173,5 @@ fn byte_order_mark_utf16_and_line_ends_are_read() {
 fn schema_key_is_allowed_and_not_stored() {
     let text = r#"{"$schema": "./company.schema.json", "name": "a"}"#;
     assert_eq!(read(text.as_bytes(), Format::Json).unwrap(), json!({"name": "a"}));
-    assert_eq!(coordproto::company::schema()["properties"]["$schema"]["type"], "string");
+    assert_eq!(nodeproto::company::schema()["properties"]["$schema"]["type"], "string");
 }

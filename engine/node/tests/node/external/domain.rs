@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use coordproto::answer::Cause;
-use coordproto::api::Put;
-use coordproto::api::requests::{Storage, StreamConfig};
+use coordproto::jetstream::PublishVerdict;
+use coordproto::jetstream::requests::{StorageType, StreamConfig};
 use engine::broker::{Access, Tls};
 use engine::env::Env;
-use engine::jetstream::{BatchGet, Values, Write};
+use engine::jetstream::{BatchGet, PublishOptions, ScanValues};
 use engine::store::Bucket;
 use kit::{SOON, run};
 use serde_json::json;
@@ -40,23 +40,26 @@ async fn writes_reads_direct_gets_and_consumers_cross_the_leaf() {
     let hub = Hub::start(dir.path()).await;
     let leaf = hub.leaf("leaf").await;
     let link = connect(Some("hub"), std::slice::from_ref(&leaf.url)).await;
-    let (config, by) = (StreamConfig::bucket("b", std::time::Duration::ZERO, Storage::File, 1), link.deadline());
+    let (config, by) = (StreamConfig::bucket("b", std::time::Duration::ZERO, StorageType::File, 1), link.deadline());
     link.create_stream(&config, by).await.unwrap();
     // The hub announces the new stream's subjects to the leaf node before this reply.
     link.info("KV_b", None, by).await.unwrap().unwrap();
     let (value, subject) = (Bytes::from(vec![7; 256 << 10]), |n: u64| format!("$KV.b.k{n}"));
     for n in 1..=RECORDS {
-        let put = link.put(&subject(n), Write::at(0), value.clone(), by).await.unwrap();
-        assert_eq!(put, Put::Stored { revision: n, duplicate: false });
+        let put = link.put(&subject(n), PublishOptions::at(0), value.clone(), by).await.unwrap();
+        assert_eq!(put, PublishVerdict::Stored { revision: n, duplicate: false });
     }
-    assert!(matches!(link.put(&subject(1), Write::at(0), Bytes::new(), by).await.unwrap(), Put::Refused(_)));
+    assert!(matches!(
+        link.put(&subject(1), PublishOptions::at(0), Bytes::new(), by).await.unwrap(),
+        PublishVerdict::Refused(_)
+    ));
     assert_eq!(link.last("KV_b", &subject(2), 0, by).await.unwrap().unwrap().value, value);
     let BatchGet::Snapshot(got) = link.last_many("KV_b", &[subject(3), subject(4)], by).await.unwrap() else {
         panic!()
     };
     assert_eq!(got.records.iter().map(|record| &*record.subject).collect::<Vec<_>>(), [subject(3), subject(4)]);
 
-    let mut scan = link.pass("KV_b", "$KV.b.>", Values::With, by).await.unwrap();
+    let mut scan = link.pass("KV_b", "$KV.b.>", ScanValues::With, by).await.unwrap();
     for n in 1..=RECORDS {
         assert_eq!(&*scan.next(by).await.unwrap().record.subject, subject(n));
     }
@@ -73,7 +76,7 @@ async fn lone_leaf_keeps_one_replica_unless_the_program_asks_for_more() {
     let dir = tempfile::tempdir().unwrap();
     let hub = Hub::start(dir.path()).await;
     let leaf = hub.leaf("leaf").await;
-    let connect = || engine::connect(&leaf.url).leases_only();
+    let connect = || engine::connect(&leaf.url);
     let refused = connect().replicas(3).await.err().unwrap().to_string();
     assert!(refused.starts_with("3 buckets cannot be used") && refused.contains("Connect::replicas"), "{refused}");
     // The first creates the buckets, and the second finds them.
@@ -92,19 +95,19 @@ async fn messages_reach_only_the_processes_of_their_own_store() {
     let dir = tempfile::tempdir().unwrap();
     let hub = Hub::start(dir.path()).await;
     let leaf = hub.leaf("leaf").await;
-    let at_hub = engine::connect(&hub.server.url).leases_only().await.unwrap();
+    let at_hub = engine::connect(&hub.server.url).await.unwrap();
     let through_leaf = Access::external(&leaf.url, None, Tls::default()).unwrap().with_domain("hub").unwrap();
-    let through_leaf = engine::connect_to(through_leaf).leases_only().await.unwrap();
-    let at_leaf = engine::connect(&leaf.url).leases_only().await.unwrap();
+    let through_leaf = engine::connect_to(through_leaf).await.unwrap();
+    let at_leaf = engine::connect(&leaf.url).await.unwrap();
 
-    let _served = at_hub.buckets()[0].1.serve("n2").await.unwrap();
+    let _served = at_hub.buckets().opened()[0].1.serve("n2").await.unwrap();
     let mut heard = at_hub.broadcast().listen("drain").await.unwrap();
     // The leaf node learns of both subscriptions before these replies.
     at_hub.holder("lock:any").await.unwrap();
     through_leaf.holder("lock:any").await.unwrap();
 
     at_leaf.broadcast().send("drain", "of the other site".into()).await.unwrap();
-    let asked = at_leaf.buckets()[0].1.ask("n2", Bytes::new(), env.now() + SOON / 10).await;
+    let asked = at_leaf.buckets().opened()[0].1.ask("n2", Bytes::new(), env.now() + SOON / 10).await;
     assert_eq!(asked.unwrap_err().cause, Cause::NoResponders);
     through_leaf.broadcast().send("drain", "of its own store".into()).await.unwrap();
     let first = env.within(env.now() + SOON, heard.next()).await.unwrap().unwrap();

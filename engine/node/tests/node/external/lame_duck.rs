@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::api::Put;
-use coordproto::api::requests::{Storage, StreamConfig};
+use coordproto::jetstream::PublishVerdict;
+use coordproto::jetstream::requests::{StorageType, StreamConfig};
 use engine::env::Env;
-use engine::jetstream::{BatchGet, Jetstream, Values, Write};
+use engine::jetstream::{BatchGet, Jetstream, PublishOptions, ScanValues};
 use futures_util::StreamExt;
 use futures_util::future::{join, join_all};
 use kit::{free_port, until};
@@ -20,13 +20,13 @@ async fn work(link: &Jetstream, worker: usize, rounds: &Cell<u64>, ends: &Cell<b
     let (subject, mut last) = (format!("$KV.b.k{worker}"), 0);
     while !ends.get() {
         let by = link.deadline();
-        let put = link.put(&subject, Write::at(last), Bytes::from("v"), by).await.unwrap();
-        let Put::Stored { revision, .. } = put else { panic!("{put:?}") };
+        let put = link.put(&subject, PublishOptions::at(last), Bytes::from("v"), by).await.unwrap();
+        let PublishVerdict::Stored { revision, .. } = put else { panic!("{put:?}") };
         last = revision;
         assert_eq!(link.last("KV_b", &subject, last, by).await.unwrap().unwrap().revision, last);
         assert!(matches!(link.last_many("KV_b", &[&subject], by).await.unwrap(), BatchGet::Snapshot(_)));
         if worker.is_multiple_of(4) {
-            let mut scan = link.pass("KV_b", &subject, Values::With, by).await.unwrap();
+            let mut scan = link.pass("KV_b", &subject, ScanValues::With, by).await.unwrap();
             assert_eq!(scan.next(by).await.unwrap().record.revision, last);
             scan.end(by).await.unwrap();
         }
@@ -43,7 +43,7 @@ async fn warning_moves_the_connection_without_an_unknown() {
     let first = hub.leaf("first").await;
     let second = hub.leaf("second").await;
     let link = connect(Some("hub"), &[first.url.clone(), second.url.clone()]).await;
-    let config = StreamConfig::bucket("b", Duration::ZERO, Storage::Memory, 1);
+    let config = StreamConfig::bucket("b", Duration::ZERO, StorageType::Memory, 1);
     link.create_stream(&config, link.deadline()).await.unwrap();
     link.info("KV_b", None, link.deadline()).await.unwrap().unwrap();
     let mut asked = link.serve("question").await.unwrap();
@@ -84,7 +84,7 @@ async fn node_moves_to_a_server_that_the_cluster_announced() {
     }
     // A client learns of the other servers when it connects.
     let link = connect(None, std::slice::from_ref(&servers[0].url)).await;
-    let config = StreamConfig::bucket("formed", Duration::ZERO, Storage::File, 3);
+    let config = StreamConfig::bucket("formed", Duration::ZERO, StorageType::File, 3);
     let by = link.deadline();
     while let Err(unknown) = link.create_stream(&config, env.now() + Duration::from_secs(2)).await {
         assert!(env.now() < by, "{unknown}");

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use coordproto::api::Put;
-use engine::jetstream::Write;
+use coordproto::jetstream::PublishVerdict;
+use engine::jetstream::PublishOptions;
 use kit::{SOON, free_port};
 use serde_json::{Value, json};
 
@@ -106,8 +106,9 @@ async fn full_bucket_refuses_a_message_and_keeps_every_record() {
     let (exit, told) = node.crewlet(&["seats", "pause", "ada", "--why", "fills"], "").await;
     assert!(told.contains("is paused") || exit == 0, "{exit} {told}");
     let link = connect(None, std::slice::from_ref(&server.url)).await;
-    let oldest = link.put("$KV.crewlet_inbox.=oldest", Write::at(0), Bytes::from("kept"), link.deadline()).await;
-    assert!(matches!(oldest, Ok(Put::Stored { .. })), "{oldest:?}");
+    let oldest =
+        link.put("$KV.crewlet_inbox.=oldest", PublishOptions::at(0), Bytes::from("kept"), link.deadline()).await;
+    assert!(matches!(oldest, Ok(PublishVerdict::Stored { .. })), "{oldest:?}");
 
     let (mut accepted, mut random) = (0, || format!("{:016x}", node.env.random()));
     let refusal = loop {

@@ -3,7 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use coordproto::api::requests::{Storage, StreamConfig};
+use coordproto::jetstream::requests::{StorageType, StreamConfig};
+use crewlet_state::fleet_store::FleetStore;
 use engine::env::Env;
 use kit::SOON;
 
@@ -24,15 +25,15 @@ async fn restricted_user_upgrades_the_store_and_hands_shards_over_without_a_refu
     let link = connect(None, std::slice::from_ref(&server.url)).await;
     for older in ["crewlet_epochs", "crewlet-group-orders_epochs", "crewlet-group-orders_leases"] {
         let age = Duration::from_secs(if older.ends_with("leases") { 45 } else { 0 });
-        link.create_stream(&StreamConfig::bucket(older, age, Storage::File, 1), link.deadline()).await.unwrap();
+        link.create_stream(&StreamConfig::bucket(older, age, StorageType::File, 1), link.deadline()).await.unwrap();
     }
     link.publish("$KV.crewlet_epochs.seat.ada", r#"{"epoch":3,"preferred":"n1"}"#.into()).await.unwrap();
 
-    let start = async || engine::connect(&server.url).leases_only().await.unwrap();
+    let start = async || FleetStore::connect(engine::connect(&server.url)).await.unwrap();
     let first = start().await;
     let second = start().await;
     // Only the members' messages can move a shard before the end of this TTL.
-    let join = async |store: &engine::Coordination| store.shards(GROUP, SHARDS).ttl(SOON * 10).await.unwrap();
+    let join = async |store: &FleetStore| store.shards(GROUP, SHARDS).ttl(SOON * 10).await.unwrap();
     let leaving = program::Member::holding_all(join(&first).await).await;
     let staying = program::Member::holding_all(join(&second).await);
     let leave = async {
@@ -55,10 +56,10 @@ async fn user_who_may_delete_no_stream_gets_the_shards_of_an_older_group() {
     let settings = format!("{JETSTREAM}\nno_auth_user: ann\nauthorization {{ timeout: 60, users: [{user}] }}");
     let server = Server::start(dir.path(), "nats", &settings).await;
     let link = connect(None, std::slice::from_ref(&server.url)).await;
-    let older = StreamConfig::bucket("crewlet-group-orders_leases", Duration::from_secs(45), Storage::File, 1);
+    let older = StreamConfig::bucket("crewlet-group-orders_leases", Duration::from_secs(45), StorageType::File, 1);
     link.create_stream(&older, link.deadline()).await.unwrap();
 
-    let store = engine::connect(&server.url).leases_only().await.unwrap();
+    let store = FleetStore::connect(engine::connect(&server.url)).await.unwrap();
     program::Member::holding_all(store.shards(GROUP, SHARDS).await.unwrap()).await;
     server.logged("Publish Violation").await;
 }

@@ -6,7 +6,7 @@ use super::*;
 #[tokio::test]
 async fn write_error_is_named_and_the_broker_restarts_once_the_disk_takes_writes() {
     let dir = tempfile::tempdir().unwrap();
-    let node = fleet(dir.path(), 1, 45).start(0, &[("RUST_LOG", "info,engine::broker::restart=debug")]);
+    let node = fleet(dir.path(), 1, 45).start(0, &[("RUST_LOG", "info,crewlet_cluster::broker::restart=debug")]);
     activate(&node).await;
     well(&node).await;
     let own = node.pid().unwrap();
@@ -45,7 +45,8 @@ async fn member_with_a_write_error_restarts_and_catches_up() {
 /// Starts three members. The disk of the second then refuses every write of its broker, and the trial write of its node.
 pub(super) async fn second_has_a_full_disk(dir: &Path) -> [Node; 3] {
     let fleet = fleet(dir, 3, 15);
-    let nodes = [0, 1, 2].map(|place| fleet.start(place, &[("RUST_LOG", "info,engine::broker::restart=debug")]));
+    let nodes =
+        [0, 1, 2].map(|place| fleet.start(place, &[("RUST_LOG", "info,crewlet_cluster::broker::restart=debug")]));
     for node in &nodes {
         node.joined().await;
     }

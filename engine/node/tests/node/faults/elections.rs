@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crewlet_state::fleet_store::FleetStore;
 use kit::provider::{Provider, Reply};
 use reqwest::Method;
 
@@ -152,9 +153,9 @@ async fn sound_cluster_gathers_its_leaders_on_one_member() {
     let nodes = fleet(dir.path(), 3, 45).start_all().await;
     lead(&nodes[0], &["leases"]).await;
     lead(&nodes[1], &USED).await;
-    let client = engine::connect(means::broker_url(&nodes[0])).await.unwrap();
+    let client = FleetStore::connect(engine::connect(means::broker_url(&nodes[0]))).await.unwrap();
     let gathered = async || {
-        let buckets = client.replicas().await.map_err(|unknown| unknown.to_string())?;
+        let buckets = client.nats().unwrap().replicas().await.map_err(|unknown| unknown.to_string())?;
         let leaders = BTreeSet::from_iter(buckets.iter().map(|(_, replicas)| &*replicas[0].name));
         if leaders == ["n1"].into() { Ok(()) } else { Err(format!("{leaders:?}")) }
     };

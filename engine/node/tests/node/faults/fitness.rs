@@ -1,5 +1,6 @@
 //! Leaders that are far or starved, or whose disk is slow or hangs.
 
+use crewlet_state::fleet_store::FleetStore;
 use reqwest::Method;
 use testbed::disk::SlowDisk;
 use testbed::starved::Starved;
@@ -10,9 +11,9 @@ use super::*;
 const TTL: Duration = Duration::from_secs(45);
 
 /// Waits until n3 leads no bucket.
-async fn n3_follows(store: &engine::Coordination, node: &Node, within: Duration) {
+async fn n3_follows(store: &FleetStore, node: &Node, within: Duration) {
     let follows = async || {
-        let buckets = store.replicas().await.map_err(|unknown| unknown.to_string())?;
+        let buckets = store.nats().unwrap().replicas().await.map_err(|unknown| unknown.to_string())?;
         buckets.iter().find(|(_, all)| &*all[0].name == "n3").map_or(Ok(()), |(bucket, _)| Err(bucket.to_string()))
     };
     node.wait(within).every_ms(500).get(follows).await;
@@ -23,7 +24,7 @@ async fn far_leader_is_named_and_replaced_and_an_operator_chooses_among_the_othe
     let dir = tempfile::tempdir().unwrap();
     let mut fleet = fleet(dir.path(), 3, 45);
     let (network, nodes) = (fleet.network(), fleet.start_all().await);
-    let store = engine::connect(means::broker_url(&nodes[0])).await.unwrap();
+    let store = FleetStore::connect(engine::connect(means::broker_url(&nodes[0]))).await.unwrap();
     nodes[0].succeeds(&["lead", "n3"], "").await;
     network.set_round_trip_of("n3", Duration::from_millis(400));
     n3_follows(&store, &nodes[0], ROUTED).await;
@@ -34,14 +35,14 @@ async fn far_leader_is_named_and_replaced_and_an_operator_chooses_among_the_othe
         assert!(exit == 3 && told.contains(why), "{exit}: {told}");
     }
     assert!(nodes[0].succeeds(&["lead", "n2"], "").await.contains("n2 leads all"));
-    assert!(store.replicas().await.unwrap().iter().all(|(_, replicas)| &*replicas[0].name == "n2"));
+    assert!(store.nats().unwrap().replicas().await.unwrap().iter().all(|(_, replicas)| &*replicas[0].name == "n2"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn starved_leader_is_named_and_replaced_and_keeps_its_broker() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = fleet(dir.path(), 3, 45).start_all().await;
-    let store = engine::connect(means::broker_url(&nodes[0])).await.unwrap();
+    let store = FleetStore::connect(engine::connect(means::broker_url(&nodes[0]))).await.unwrap();
     nodes[0].succeeds(&["lead", "n3"], "").await;
     let _starved = Starved::begin(&nodes[0].env, vec![nodes[2].pid().unwrap(), brokers(&nodes[2])[0]]);
     let names_n3 = |health: &Value| fault(health, "member_slow").is_some_and(|fault| fault["subject"] == "n3");
@@ -86,7 +87,7 @@ async fn sick_leader(delay: Duration) {
     let dir = tempfile::tempdir().unwrap();
     let nodes = seats_on_the_first(dir.path(), TTL.as_secs()).start_all().await;
     let (_provider, n1) = (answering(&nodes).await, &nodes[0]);
-    let store = engine::connect(means::broker_url(n1)).await.unwrap();
+    let store = FleetStore::connect(engine::connect(means::broker_url(n1))).await.unwrap();
     n1.succeeds(&["lead", "n3"], "").await;
     let probes = nodes[2].store_dir.join("server/data/jetstream/TRIAL/streams");
     nodes[2]

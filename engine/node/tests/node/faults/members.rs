@@ -51,9 +51,9 @@ async fn frozen_broker_is_named_by_its_node_and_by_the_others() {
 }
 
 /// Two nodes on a NATS with this many servers, which runs elsewhere.
-async fn on_external_nats(mut fleet: Fleet, servers: u8) -> (engine::broker::Cluster, Vec<Node>) {
-    let settings = engine::broker::Settings::new(servers);
-    let nats = engine::broker::Cluster::start(settings, engine::env::Env::system()).await.unwrap();
+async fn on_external_nats(mut fleet: Fleet, servers: u8) -> (engine::broker::EmbeddedCluster, Vec<Node>) {
+    let settings = engine::broker::ClusterOptions::new(servers);
+    let nats = engine::broker::EmbeddedCluster::start(settings, engine::env::Env::system()).await.unwrap();
     let urls = nats.access().exposed();
     for file in &mut fleet.files {
         file["stream"] = json!({"type": "nats", "urls": urls.split(',').collect::<Vec<_>>()});

@@ -5,7 +5,7 @@ use std::fs;
 use coordproto::key::{Key, KeyPrefix};
 use coordproto::record::lease::LeaseRecord;
 use coordproto::slot::DUTIES;
-use engine::Coordination;
+use crewlet_state::fleet_store::FleetStore;
 use engine::env::Env;
 use engine::store::Bucket;
 use futures_util::future::join_all;
@@ -38,8 +38,9 @@ async fn post(node: &Node, path: &str, body: Value) -> u16 {
 }
 
 /// A new program on this node's broker.
-async fn program_on(node: &Node) -> Coordination {
-    let connect = async || engine::connect(means::broker_url(node)).leases_only().await.map_err(|it| it.to_string());
+async fn program_on(node: &Node) -> FleetStore {
+    let connect =
+        async || FleetStore::connect(engine::connect(means::broker_url(node))).await.map_err(|it| it.to_string());
     node.eventually(connect).await
 }
 

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 
 use async_nats::{Client, ConnectOptions};
-use engine::broker::{Lookup, resolve};
+use engine::broker::{BinaryLookup, resolve};
 
 use super::*;
 
@@ -119,7 +119,8 @@ async fn records_of_a_later_server_are_unknown_and_no_damage() {
     let block = stream(&node, "KV_crewlet_positions").join("msgs/1.blk");
     fs::write(&block, [fs::read(&block).unwrap(), [&[40, 0, 0, 0][..], &[7; 36]].concat()].concat()).unwrap();
 
-    let (real, later) = (resolve(&Lookup::system(), &node.env).await.unwrap().path, dir.path().join("nats-server"));
+    let (real, later) =
+        (resolve(&BinaryLookup::system(), &node.env).await.unwrap().path, dir.path().join("nats-server"));
     let version = "[ \"$1\" = --version ] && echo 'nats-server: v2.99.0' && exit";
     fs::write(&later, format!("#!/bin/sh\n{version}\nexec '{}' \"$@\"\n", real.display())).unwrap();
     fs::set_permissions(&later, fs::Permissions::from_mode(0o700)).unwrap();

@@ -4,13 +4,14 @@ use std::ops::Range;
 use std::process::Stdio;
 use std::time::Duration;
 
-use coordproto::record::delivery::{Delivery, Waiting};
-use coordproto::record::outcome::Outcome;
-use engine::broker::{Lookup, resolve};
+use crewlet_state::fleet_store::FleetStore;
+use engine::broker::{BinaryLookup, resolve};
 use engine::env::Env;
 use engine::slots::table::Row;
 use futures_util::{StreamExt, stream};
 use kit::free_port;
+use nodeproto::record::delivery::{Delivery, Waiting};
+use nodeproto::record::outcome::Outcome;
 use tempfile::TempDir;
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
@@ -27,7 +28,8 @@ struct Letters {
 impl Letters {
     async fn start() -> Letters {
         let (env, dir) = (Env::system(), tempfile::tempdir().unwrap());
-        let (port, mut command) = (free_port(), Command::new(resolve(&Lookup::system(), &env).await.unwrap().path));
+        let (port, mut command) =
+            (free_port(), Command::new(resolve(&BinaryLookup::system(), &env).await.unwrap().path));
         command.args(["-js", "-a", "127.0.0.1", "-p", &port.to_string(), "-sd"]).arg(dir.path());
         let broker = command.stderr(Stdio::null()).kill_on_drop(true).spawn().unwrap();
         let by = env.now() + SOON;
@@ -41,7 +43,7 @@ impl Letters {
 
     /// Stores dead letters with these numbers in their ids, and texts of this length.
     async fn store(&self, numbers: Range<usize>, bytes: usize) {
-        let (fleet, env) = (engine::connect(&self.url).await.unwrap(), &self.rig.node.env);
+        let (fleet, env) = (FleetStore::connect(engine::connect(&self.url)).await.unwrap(), &self.rig.node.env);
         let store = async |nth: usize| {
             let delivery =
                 Delivery { id: id(nth), from: "a trial".to_owned(), text: "x".repeat(bytes), at: env.wall() };

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use coordproto::slot::{Age, SLOTS};
+use coordproto::slot::{BucketAge, SLOTS};
 
 const PAGE: &str = "docs/reference/limits.md";
 const ROWS: &str = "engine/node/tests/node/limits/rows.txt";
@@ -82,7 +82,9 @@ fn evaluate(expression: &str) -> usize {
 fn values(constant: &str) -> Vec<usize> {
     let (file, name) = constant.split_once(':').unwrap();
     if file == "slot" {
-        let Age::Fixed(age) = SLOTS.iter().find(|slot| slot.name == name).unwrap().age else { panic!("{constant}") };
+        let BucketAge::Fixed(age) = SLOTS.iter().find(|slot| slot.name == name).unwrap().age else {
+            panic!("{constant}")
+        };
         return vec![usize::try_from(age.as_secs()).unwrap()];
     }
     let source = read(file);
@@ -131,7 +133,7 @@ fn each_bucket_without_an_age_and_each_table_has_a_retention() {
     let page = read(PAGE);
     let (_, kept) = page.split_once("## What is kept").unwrap();
     let mut names: BTreeSet<String> =
-        SLOTS.iter().filter(|slot| slot.age == Age::None).map(|slot| slot.name.to_owned()).collect();
+        SLOTS.iter().filter(|slot| slot.age == BucketAge::None).map(|slot| slot.name.to_owned()).collect();
     let local = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/local/schema"))
         .unwrap()
         .map(|file| file.unwrap().path());

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crewlet::local::{Event, EventRow, Local};
+use crewlet_state::database::{Database, Event, EventRow};
 use engine::env::Env;
 use jiff::SignedDuration;
 use tokio::io::AsyncWriteExt;
@@ -13,7 +13,7 @@ use super::*;
 /// Stores events in the database of a stopped node. Each is older than the one before, as when a peer sends missed ones.
 pub(crate) async fn store(fleet: &Fleet, ids: &[String], summary: &str) {
     let env = Env::system();
-    let local = Local::open(&fleet.home(0).join("node.db"), env.clone()).await.unwrap();
+    let local = Database::open(&fleet.home(0).join("node.db"), env.clone()).await.unwrap();
     for (age, id) in (1..).zip(ids) {
         let (kind, source, timestamp) =
             ("late".to_owned(), "n9".to_owned(), env.wall() - SignedDuration::from_mins(age));

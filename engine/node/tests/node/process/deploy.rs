@@ -78,7 +78,7 @@ fn node_file(config_map: &str) -> Value {
 #[test]
 fn unit_signals_only_the_node_and_outwaits_its_watchdog() {
     assert_eq!([setting("KillMode"), setting("Type")], ["mixed", "notify"]);
-    let lease_ttl = coordproto::slot::Retention::default().lease_ttl;
+    let lease_ttl = coordproto::slot::RetentionSettings::default().lease_ttl;
     assert!(setting("WatchdogSec").parse::<u64>().unwrap() > lease_ttl.as_secs());
 
     let invalid = Command::new(env!("CARGO_BIN_EXE_crewlet")).args(["run", "absent.toml"]).output();
@@ -142,7 +142,8 @@ fn node_file_of_the_stateful_set_names_its_pods_and_ports() {
     assert!(settings.store.starts_with(data) && broker.directory.unwrap().starts_with(data));
     assert!(Path::new(backup["path"].as_str().unwrap()).starts_with(data));
     // The node asks systemd for the same time.
-    let stop = settings.about.drain_seconds + coordproto::slot::Retention::default().lease_ttl.as_secs() / 3 + 60;
+    let stop =
+        settings.about.drain_seconds + coordproto::slot::RetentionSettings::default().lease_ttl.as_secs() / 3 + 60;
     let clients = object("Deployment", "crewlet-client");
     for pod in [pod, &clients["spec"]["template"]["spec"]] {
         assert!(pod["terminationGracePeriodSeconds"].as_u64().unwrap() >= stop);

@@ -167,7 +167,7 @@ async fn node_joins_the_fleet_of_an_external_broker() {
     let about = present.meta.unwrap();
     assert_eq!((present.resource.name(), &about["labels"]["zone"]), ("node:n7", &"b".into()));
     assert_eq!(about["roles"], serde_json::json!(["seats", "data"]));
-    assert_eq!(about["company_version"], coordproto::company::VERSION);
+    assert_eq!(about["company_version"], nodeproto::company::VERSION);
     node.signal(Signal::INT);
     assert_eq!((node.ended().await, fleet.list("node").await.unwrap().len()), (Some(0), 0));
     let password = url.split(['@', ':']).nth(2).unwrap();

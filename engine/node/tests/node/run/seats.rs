@@ -1,5 +1,6 @@
 //! Nodes that work a company's seats: a message becomes one turn, also when the seat's node is killed.
 
+use crewlet_state::fleet_store::FleetStore;
 use kit::provider::{Provider, Reply};
 use serde_json::json;
 
@@ -19,7 +20,7 @@ pub(super) async fn start_two_nodes(broker: &str, home: &Path) -> Vec<Node> {
 #[tokio::test]
 async fn message_becomes_one_turn_also_after_its_node_was_killed() {
     let env = Env::system();
-    let fleet = engine::embedded().lease_ttl(Duration::from_secs(15)).await.unwrap();
+    let fleet = FleetStore::connect(engine::embedded().lease_ttl(Duration::from_secs(15))).await.unwrap();
     let provider = Provider::start(|_| Reply::Says("done".to_owned())).await;
     let home = tempfile::tempdir().unwrap();
     let nodes = start_two_nodes(&fleet.embedded_url().unwrap(), home.path()).await;

@@ -36,7 +36,7 @@ async fn signing_secret_rotated_under_load_loses_no_webhook() {
     let (secret, sent) = (Mutex::new("old"), Mutex::new(0_usize));
     let post = async |nth: usize, body: String, secret: &str| {
         let node = &nodes[nth % nodes.len()];
-        let signature = crate::signature::sign(secret, &body);
+        let signature = crewlet_agents::inbox::signature::sign(secret, &body);
         let request = node.http.post(format!("{}/webhooks/shop", node.url)).header("X-Signature", signature);
         assert_eq!(request.body(body).send().await.unwrap().status(), 202);
     };

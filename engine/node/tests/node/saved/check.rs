@@ -165,6 +165,6 @@ async fn printed_schema_accepts_the_examples_of_the_docs_and_refuses_mistakes() 
         json!({"stream": {"cluster": {"name": "c"}}}),
         json!({"node": {"labels": {"a": "a".repeat(1_025)}}}),
     ] {
-        assert!(!schema.is_valid(&wrong) && coordproto::node_file::NodeFile::read(&wrong).is_err(), "{wrong}");
+        assert!(!schema.is_valid(&wrong) && nodeproto::node_file::NodeFile::read(&wrong).is_err(), "{wrong}");
     }
 }

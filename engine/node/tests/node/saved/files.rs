@@ -1,7 +1,8 @@
 //! What a node makes of its file: references, `~`, secrets, and limits.
 
 use crewlet::config::Broker;
-use engine::broker::{Auth, NodeSettings};
+use crewlet_cluster::broker::NodeSettings;
+use engine::broker::Auth;
 
 use super::*;
 
@@ -99,8 +100,8 @@ fn secret_as_saved_is_the_clean_one() {
         (embedded(settings).cluster.unwrap().secret.expose().to_owned(), sealed)
     };
     let material = base64_simd::STANDARD.encode_to_string([7; 32]);
-    let clean = crewlet::seal::Key { id: "k".into(), material: material.clone().into() };
-    let clean = crewlet::seal::Keyring::new(&[clean], None).unwrap();
+    let clean = crewlet_state::seal::Key { id: "k".into(), material: material.clone().into() };
+    let clean = crewlet_state::seal::Keyring::new(&[clean], None).unwrap();
     for way in WAYS {
         files.write("secret", way.bytes(&format!("{SECRET}\n")));
         files.write("key", way.bytes(&format!("{material}\n")));

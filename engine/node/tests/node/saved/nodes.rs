@@ -46,7 +46,7 @@ async fn webhook_signed_with_the_clean_secret_reaches_its_seat() {
     for name in &names {
         let body = format!("order of {name};");
         let post = node.http.post(format!("{}/webhooks/{name}", node.url));
-        let post = post.header("X-Signature", crate::signature::sign("signing", &body)).body(body);
+        let post = post.header("X-Signature", crewlet_agents::inbox::signature::sign("signing", &body)).body(body);
         assert_eq!(post.send().await.unwrap().status(), 202);
     }
     let is_heard =

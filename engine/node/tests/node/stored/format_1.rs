@@ -3,41 +3,44 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use coordproto::record::budget::Scope;
+use coordproto::record::budget::BudgetScope;
 use coordproto::record::channel::Channel;
-use coordproto::record::config::{Origin, Proposal};
+use coordproto::record::config::{ActivationProposal, RevisionOrigin};
 use coordproto::record::cooldown::Credential;
 use coordproto::record::custody::CustodyRecord;
-use coordproto::record::follow::Thread;
+use coordproto::record::follow::ChatThread;
 use coordproto::record::hints::HintRecord;
 use coordproto::record::integration::Integration;
 use coordproto::record::ledger::LedgerRecord;
 use coordproto::record::mailbox::Mailbox;
 use coordproto::record::objects::CollectionRecord;
-use coordproto::record::position::{Admission, Backup, Floor, Hold, Maintenance, MaintenanceAck, NodePosition};
+use coordproto::record::position::{
+    BackupCoverage, LogHold, LogMaintenance, MaintenanceAck, NodePosition, PublishAdmission, TrimFloor,
+};
 use coordproto::record::rebase::RebaseRecord;
 use coordproto::record::sandbox_run::SandboxRun;
 use coordproto::record::seat_pause::SeatPause;
-use coordproto::record::secret::{Sealed, Secret};
+use coordproto::record::secret::{SealedValue, SecretRecord};
 use coordproto::record::status::{ApplyStatus, StatusRecord};
 use coordproto::tally::Usage;
 use coordproto::window::{Windows, Zone};
+use crewlet_state::fleet_store::FleetStore;
 use engine::slots::budgets::Caps;
-use engine::slots::config::{Activation, Payload};
-use engine::slots::deliveries::Delivery;
-use engine::slots::fires::Fire;
+use engine::slots::config::{ActivationAnswer, RevisionBody};
+use engine::slots::deliveries::DeliveryClaim;
+use engine::slots::fires::FireClaim;
 use engine::slots::follows::Following;
 use engine::slots::objects::BootRefused;
 use engine::slots::rate::Permit;
-use engine::slots::table::{Change, Create};
-use engine::{Acquire, Coordination, Refusal};
+use engine::slots::table::{ChangeAnswer, CreateAnswer};
+use engine::{Acquire, Refusal};
 use serde_json::json;
 
 use super::migration;
 use super::sample::{AT, HOUR, LATER, Sample, records};
 
 /// Checks every record, and returns the open fleet.
-pub(crate) async fn read(sample: &Sample) -> Coordination {
+pub(crate) async fn read(sample: &Sample) -> FleetStore {
     let fleet = Box::pin(migration::open(sample)).await;
     leases(sample, &fleet).await;
     configuration(sample, &fleet).await;
@@ -48,8 +51,8 @@ pub(crate) async fn read(sample: &Sample) -> Coordination {
     fleet
 }
 
-pub(crate) fn origin() -> Origin {
-    Origin { author: "ops".into(), author_kind: "operator".into(), source: "api".into(), created_at: AT }
+pub(crate) fn origin() -> RevisionOrigin {
+    RevisionOrigin { author: "ops".into(), author_kind: "operator".into(), source: "api".into(), created_at: AT }
 }
 
 fn windows() -> Windows {
@@ -60,7 +63,7 @@ pub(crate) fn spent(usage: &Usage) -> [u64; 3] {
     [usage.day.spent, usage.week.spent, usage.month.spent]
 }
 
-async fn leases(sample: &Sample, fleet: &Coordination) {
+async fn leases(sample: &Sample, fleet: &FleetStore) {
     assert_eq!(fleet.lease_ttl(), HOUR, "the stored age is in force");
     // The upgrade has waited for the end of these two.
     for (key, token, meta) in [("seat.ada", 3, None), ("node.n1", 1, Some(json!({"zone": "a"})))] {
@@ -80,12 +83,12 @@ async fn leases(sample: &Sample, fleet: &Coordination) {
     assert_eq!(migration::hints(fleet, "n1").await, HintRecord::of(["ada", "bob"]));
 }
 
-async fn configuration(sample: &Sample, fleet: &Coordination) {
+async fn configuration(sample: &Sample, fleet: &FleetStore) {
     let target = fleet.config().target().await.unwrap().unwrap();
     let found = (&*target.revision, target.epoch, target.origin, target.activated_at);
     sample.check("config", &["pointer"], found, ("r2", 4, origin(), LATER));
     let body = fleet.config().payload("r2").await.unwrap();
-    sample.check("config", &[sample.key("config", "body.r2.")], body, Payload::Body("second".into()));
+    sample.check("config", &[sample.key("config", "body.r2.")], body, RevisionBody::Body("second".into()));
 
     let nodes = fleet.status().fleet().await.unwrap().nodes;
     for (node, status, error) in
@@ -96,12 +99,16 @@ async fn configuration(sample: &Sample, fleet: &Coordination) {
         sample.check("status", &[node], found, Some(report));
     }
 
-    let secret =
-        Secret { name: "KEPT".into(), sealed: Sealed::new(&b"\x00\xffsealed"[..]).unwrap(), by: "ops".into(), at: AT };
+    let secret = SecretRecord {
+        name: "KEPT".into(),
+        sealed: SealedValue::new(&b"\x00\xffsealed"[..]).unwrap(),
+        by: "ops".into(),
+        at: AT,
+    };
     sample.check("secrets", &["KEPT"], records(fleet.secrets().list().await.unwrap()), vec![secret]);
 }
 
-async fn limits(sample: &Sample, fleet: &Coordination) {
+async fn limits(sample: &Sample, fleet: &FleetStore) {
     // Two of three permits are taken.
     let allow = async || fleet.rate().allow("mail", 3, HOUR, AT).await.unwrap();
     let permits = [allow().await, allow().await];
@@ -114,9 +121,9 @@ async fn limits(sample: &Sample, fleet: &Coordination) {
 
     let usage = fleet.budgets().usage(&windows()).await.unwrap();
     for (key, scope, tokens, refused_at) in [
-        ("org", Scope::Org, [380, 400, 407], None),
-        ("seat=3Aada", Scope::Seat("ada".into()), [30, 50, 57], None),
-        ("seat=3Abob", Scope::Seat("bob".into()), [150, 150, 150], Some(AT)),
+        ("org", BudgetScope::Org, [380, 400, 407], None),
+        ("seat=3Aada", BudgetScope::Seat("ada".into()), [30, 50, 57], None),
+        ("seat=3Abob", BudgetScope::Seat("bob".into()), [150, 150, 150], Some(AT)),
     ] {
         let found =
             usage.iter().find(|(found, _)| *found == scope).map(|(_, usage)| (spent(usage), usage.day.refused_at));
@@ -125,7 +132,7 @@ async fn limits(sample: &Sample, fleet: &Coordination) {
 }
 
 /// The records that keep work from running twice.
-async fn work(sample: &Sample, fleet: &Coordination) {
+async fn work(sample: &Sample, fleet: &FleetStore) {
     let worked = fleet.ledger().worked("a|da", &["mail 1.ü", "mail 2"]).await.unwrap();
     let expected = [("mail 1.ü".to_owned(), LedgerRecord { detail: "answered".into(), at: AT })].into();
     sample.check("ledger", &[sample.key("ledger", "a")], worked.records(), &expected);
@@ -133,11 +140,11 @@ async fn work(sample: &Sample, fleet: &Coordination) {
     let claims = fleet.deliveries();
     let claim =
         async |id| claims.claim(&claims.attempt("shop", id).unwrap(), Duration::from_secs(60), AT).await.unwrap();
-    sample.check("claims", &["shop=7Cd1"], claim("d1").await, Delivery::Seen { until: LATER });
-    sample.check("claims", &["shop=7Cd2"], claim("d2").await, Delivery::First);
+    sample.check("claims", &["shop=7Cd1"], claim("d1").await, DeliveryClaim::Seen { until: LATER });
+    sample.check("claims", &["shop=7Cd2"], claim("d2").await, DeliveryClaim::First);
 
     let fire = fleet.fires().claim_fire("ada/morning", LATER).await.unwrap();
-    sample.check("fires", &[sample.key("fires", "ada")], fire, Fire::Taken);
+    sample.check("fires", &[sample.key("fires", "ada")], fire, FireClaim::Taken);
 
     let rebase = RebaseRecord { seed: "seed1".into(), at: AT };
     sample.check("rebases", &["seed1"], records(fleet.rebases().list().await.unwrap()), vec![rebase]);
@@ -147,12 +154,12 @@ async fn work(sample: &Sample, fleet: &Coordination) {
 
     for (thread, expected) in [("t1", Following::Yes), ("t2", Following::No)] {
         let found =
-            fleet.follows().following(&Thread { backend: "chat", handle: "ada", channel: "sales", thread }).await;
+            fleet.follows().following(&ChatThread { backend: "chat", handle: "ada", channel: "sales", thread }).await;
         sample.check("follows", &[&format!("chat.ada.sales.{thread}")], found.unwrap(), expected);
     }
 }
 
-async fn tables(sample: &Sample, fleet: &Coordination) {
+async fn tables(sample: &Sample, fleet: &FleetStore) {
     let open = Channel { messages: 1, ..Channel::open("c1", "ada", "bob", AT) };
     let closed = Channel { closed_at: Some(LATER), ..Channel::open("c2", "bob", "ada", AT) };
     sample.check("channels", &["c1", "c2"], records(fleet.channels().list().await.unwrap()), vec![open, closed]);
@@ -177,40 +184,40 @@ fn pause(seat: &str) -> SeatPause {
     SeatPause { handle: seat.into(), by: "ops".into(), why: "audit".into(), at: AT, turn_stopped: true }
 }
 
-async fn positions(sample: &Sample, fleet: &Coordination) {
+async fn positions(sample: &Sample, fleet: &FleetStore) {
     let found = records(fleet.pauses().list().await.unwrap());
     sample.check("positions", &["seat_pause.ada", "seat_pause.bob"], found, vec![pause("ada")]);
 
     let (all, at, log) = (fleet.positions(), AT, |at: u64| [("log".to_owned(), at)].into());
     let node = NodePosition { node: "n1".into(), domain: "log".into(), applied: 40, at };
     sample.check("positions", &["node.n1.log"], records(all.nodes.list().await.unwrap()), vec![node]);
-    let hold = Hold { id: "h1".into(), by: "ops".into(), pins: log(30), at };
+    let hold = LogHold { id: "h1".into(), by: "ops".into(), pins: log(30), at };
     sample.check("positions", &["hold.h1"], records(all.holds.list().await.unwrap()), vec![hold]);
-    let backup = Backup { owner: "n1".into(), backup: "b1".into(), covers: log(20), at };
+    let backup = BackupCoverage { owner: "n1".into(), backup: "b1".into(), covers: log(20), at };
     sample.check("positions", &["backup.n1"], records(all.backups.list().await.unwrap()), vec![backup]);
     let floor =
-        Floor { domain: "log".into(), floor: 10, trim_to: 5, terms: log(10), blocked_by: Some("h1".into()), at };
+        TrimFloor { domain: "log".into(), floor: 10, trim_to: 5, terms: log(10), blocked_by: Some("h1".into()), at };
     sample.check("positions", &["floor.log"], records(all.floors.list().await.unwrap()), vec![floor]);
     let state = json!({"step": 2});
-    let operation = Maintenance { log: "log".into(), operation: "op1".into(), by: "ops".into(), at, state };
+    let operation = LogMaintenance { log: "log".into(), operation: "op1".into(), by: "ops".into(), at, state };
     sample.check("positions", &["maintenance.log"], records(all.maintenance.list().await.unwrap()), vec![operation]);
-    let admission = Admission { node: "n1".into(), incarnation: "i1".into(), at };
+    let admission = PublishAdmission { node: "n1".into(), incarnation: "i1".into(), at };
     sample.check("positions", &["admitted.n1"], records(all.admitted.list().await.unwrap()), vec![admission]);
     let ack = MaintenanceAck { operation: "op1".into(), node: "n1".into(), at };
     sample.check("positions", &["maintenance-ack.op1.n1"], records(all.acks.list().await.unwrap()), vec![ack]);
 }
 
 /// New writes build on the stored records.
-pub(crate) async fn continue_work(fleet: &Coordination) {
+pub(crate) async fn continue_work(fleet: &FleetStore) {
     for name in ["seat:ada", "seat:bob", "worker:backup"] {
         migration::claim_above_older_tokens(fleet, name).await;
     }
     let Acquire::Refused(refusal) = fleet.acquire("worker:report", HOUR).await.unwrap() else { panic!("it is held") };
     assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(2) });
 
-    let proposal = Proposal { expect: Some("r2".into()), ..Proposal::new("r3", origin()) };
+    let proposal = ActivationProposal { expect: Some("r2".into()), ..ActivationProposal::new("r3", origin()) };
     let activation = fleet.config().activate(&proposal, "third".into(), AT).await.unwrap();
-    let Activation::Activated(target) = activation else { panic!("{activation:?}") };
+    let ActivationAnswer::Activated(target) = activation else { panic!("{activation:?}") };
     assert!(target.epoch > 4 && target.activated_at > LATER, "{target:?}");
 
     let _charge = fleet.budgets().charge("ada", 5, &windows(), &Caps::default(), AT).await.unwrap();
@@ -220,7 +227,7 @@ pub(crate) async fn continue_work(fleet: &Coordination) {
     assert!(!fleet.ledger().record("a|da", "mail 1.ü", "again", LATER).await.unwrap(), "the trigger stays worked");
 
     // A stored revision is still a valid condition, and a removal marker leaves its key free.
-    assert!(matches!(fleet.pauses().resume("ada", 1).await.unwrap(), Change::Applied(_)));
-    assert!(matches!(fleet.pauses().create(&pause("bob")).await.unwrap(), Create::Created(_)));
+    assert!(matches!(fleet.pauses().resume("ada", 1).await.unwrap(), ChangeAnswer::Applied(_)));
+    assert!(matches!(fleet.pauses().create(&pause("bob")).await.unwrap(), CreateAnswer::Created(_)));
     assert_eq!(records(fleet.pauses().list().await.unwrap()), [pause("bob")]);
 }

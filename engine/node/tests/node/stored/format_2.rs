@@ -1,22 +1,22 @@
 //! The records that format 2 adds.
 
-use coordproto::record::brake::{AtWork, Brake, Ended};
 use coordproto::record::budget::BudgetRecord;
-use coordproto::record::change::{Change, Journal, Kind};
-use coordproto::record::delivery::{DeadLetter, Delivery, Failures, Hook, Waiting};
-use coordproto::record::history::{Exchange, History};
-use coordproto::record::kept::{EarlierActivation, Keep, Trial, TrialRecord};
-use coordproto::record::position::Eviction;
-use coordproto::record::secret::Sealed;
+use coordproto::record::position::NodeEviction;
+use coordproto::record::secret::SealedValue;
 use crewlet::control::document::Content;
-use crewlet::seal::Keyring;
-use engine::Coordination;
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::seal::Keyring;
+use nodeproto::record::brake::{AtWork, Brake, Ended};
+use nodeproto::record::change::{Change, Journal, Kind};
+use nodeproto::record::delivery::{DeadLetter, Delivery, Failures, Hook, Waiting};
+use nodeproto::record::history::{Exchange, History};
+use nodeproto::record::kept::{EarlierActivation, Keep, Trial, TrialRecord};
 use serde_json::json;
 
 use super::format_1::origin;
 use super::sample::{AT, LATER, Sample, records};
 
-pub(crate) async fn read(sample: &Sample, fleet: &Coordination) {
+pub(crate) async fn read(sample: &Sample, fleet: &FleetStore) {
     revisions(sample, fleet).await;
     inbox(sample, fleet).await;
     changes(sample, fleet).await;
@@ -27,7 +27,7 @@ pub(crate) async fn read(sample: &Sample, fleet: &Coordination) {
     history.exchanges = exchanges;
     sample.check("histories", &["ada"], records(fleet.histories().list().await.unwrap()), vec![history]);
 
-    let eviction = Eviction { node: "n9".into(), by: "ops".into(), reason: "lost".into(), at: AT };
+    let eviction = NodeEviction { node: "n9".into(), by: "ops".into(), reason: "lost".into(), at: AT };
     let found = records(fleet.positions().evictions.list().await.unwrap());
     sample.check("positions", &["evicted.n9"], found, vec![eviction]);
 
@@ -41,23 +41,22 @@ pub(crate) async fn read(sample: &Sample, fleet: &Coordination) {
     assert_eq!((batches.counter, last), (5_301_622_872_407_697, vec![(100, 124, 406)]));
 }
 
-async fn revisions(sample: &Sample, fleet: &Coordination) {
-    let config = fleet.config();
+async fn revisions(sample: &Sample, fleet: &FleetStore) {
     // A node without keys wrote both documents: one as text, and one compressed.
     for (key, keep, words) in [("kept.proven", Keep::Proven, 1), ("kept.before.r2", Keep::Before("r2"), 1000)] {
-        let kept = config.kept(keep).await.unwrap().unwrap();
+        let kept = fleet.revisions().kept(keep).await.unwrap().unwrap();
         let content = Content::open(&Keyring::default(), &kept.body).unwrap();
         let was = EarlierActivation { revision: "r1".into(), epoch: 2, activated_at: AT, origin: origin() };
         let expected = (was, "no keys", json!({"name": "Acme ".repeat(words)}));
         sample.check("config", &[key], (kept.was, &*content.summary, content.document().unwrap()), expected);
     }
     let trial = |revision: &str, state| {
-        Some(TrialRecord { revision: revision.into(), state, content: Sealed::new("digest").unwrap() })
+        Some(TrialRecord { revision: revision.into(), state, content: SealedValue::new("digest").unwrap() })
     };
-    let running = async |revision| config.trial(revision).await.unwrap().map(|trial| trial.record);
+    let running = async |revision| fleet.revisions().trial(revision).await.unwrap().map(|trial| trial.record);
     sample.check("config", &["trial.r2"], running("r2").await, trial("r2", Trial::Armed(600)));
     sample.check("config", &["trial.r1"], running("r1").await, None);
-    sample.check("config", &["undone"], config.undone().await.unwrap(), trial("r0", Trial::Undone));
+    sample.check("config", &["undone"], fleet.revisions().undone().await.unwrap(), trial("r0", Trial::Undone));
 }
 
 fn delivery(id: &str) -> Delivery {
@@ -68,7 +67,7 @@ fn waiting(id: &str) -> Waiting {
     Waiting::new("ada", None, delivery(id))
 }
 
-async fn inbox(sample: &Sample, fleet: &Coordination) {
+async fn inbox(sample: &Sample, fleet: &FleetStore) {
     let inbox = fleet.inbox();
     let found = records(inbox.waiting("ada", 10).await.unwrap());
     sample.check("inbox", &["wait.ada.m2", "wait.ada.m1"], found, vec![waiting("m2"), waiting("m1")]);
@@ -102,7 +101,7 @@ async fn inbox(sample: &Sample, fleet: &Coordination) {
     sample.check("inbox", &["hook.shop.h1"], records(inbox.hooks(0, 10).await.unwrap()), vec![hook]);
 }
 
-async fn changes(sample: &Sample, fleet: &Coordination) {
+async fn changes(sample: &Sample, fleet: &FleetStore) {
     let kinds = [
         Kind::NodeJoined,
         Kind::NodeDrains,
@@ -129,7 +128,7 @@ async fn changes(sample: &Sample, fleet: &Coordination) {
 }
 
 /// New deliveries queue behind the stored ones.
-pub(crate) async fn continue_work(fleet: &Coordination) {
+pub(crate) async fn continue_work(fleet: &FleetStore) {
     let inbox = fleet.inbox();
     assert!(inbox.send("ada", None, &delivery("m1")).await.unwrap().is_none(), "a repeated id is a duplicate");
     assert!(inbox.replay("ada", "m3").await.unwrap());

@@ -5,22 +5,22 @@
 use std::fs;
 use std::path::Path;
 
-use coordproto::backup::last::LastBackup;
 use coordproto::record::charge::ChargeRecord;
-use coordproto::record::config::schedules::ScheduleStarts;
-use coordproto::record::journal::Entry;
-use coordproto::record::kept::Keep;
 use coordproto::window::{Windows, Zone};
 use crewlet::control::document::Content;
-use crewlet::local::{EventQuery, Local};
-use crewlet::seal::Keyring;
-use engine::Coordination;
+use crewlet_state::database::{Database, EventQuery};
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::seal::Keyring;
 use engine::env::Env;
-use engine::slots::config::Payload;
-use engine::slots::deliveries::Delivery;
+use engine::slots::config::RevisionBody;
+use engine::slots::deliveries::DeliveryClaim;
 use jiff::Timestamp;
 use kit::provider::{Provider, Reply};
 use kit::{Node, SOON, text};
+use nodeproto::backup::last::LastBackup;
+use nodeproto::record::journal::Entry;
+use nodeproto::record::kept::Keep;
+use nodeproto::record::schedules::ScheduleStarts;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -53,7 +53,7 @@ fn keyring(home: &Path) -> Keyring {
 }
 
 /// Restores the buckets, and reads what both formats have. Also returns the time of the activation.
-pub(super) async fn read(format: &str) -> (Sample, Coordination, Timestamp) {
+pub(super) async fn read(format: &str) -> (Sample, FleetStore, Timestamp) {
     let (sample, home) =
         (Sample::restore_for(&format!("{format}/node-buckets.jsonl"), HOUR).await, home_with(format, &FILES));
     let (fleet, keyring) = (Box::pin(migration::open(&sample)).await, keyring(home.path()));
@@ -70,13 +70,13 @@ async fn format_3_buckets_read_back() {
     let (sample, fleet, at) = Box::pin(read(FORMAT)).await;
     leases(&sample, &fleet).await;
     assert_eq!(fleet.inbox().waiting_count("bob").await.unwrap(), Some(1));
-    sample.check_whole("channels", "chain.", &fleet.channels().chains().list().await.unwrap()[0].record);
+    sample.check_whole("channels", "chain.", &fleet.chains().list().await.unwrap()[0].record);
     accounts(&sample, &fleet, at, 1221, &["shop=7Cd2", sample.key("claims", "shop=7Cbody")]).await;
     sample.assert_all_read();
 }
 
 /// The node released its leases when it stopped. That of the HTTP client lasts.
-async fn leases(sample: &Sample, fleet: &Coordination) {
+async fn leases(sample: &Sample, fleet: &FleetStore) {
     let seats = ["seat.ada", "seat.bob", "seat.cyd", "seat.dee", "node.n1"].map(|key| ("leases", key.to_owned()));
     let duties = ["ingress", "maintenance", "scheduler", "gauges", "integrations"]
         .map(|duty| ("duties", format!("worker.{duty}")));
@@ -90,17 +90,17 @@ async fn leases(sample: &Sample, fleet: &Coordination) {
 }
 
 /// Returns the time of the activation.
-async fn configuration(sample: &Sample, fleet: &Coordination, keyring: &Keyring) -> Timestamp {
+async fn configuration(sample: &Sample, fleet: &FleetStore, keyring: &Keyring) -> Timestamp {
     let config = fleet.config();
     let name = |body: &[u8]| Content::open(keyring, body).unwrap().document().unwrap()["name"].take();
     let target = config.target().await.unwrap().unwrap();
     sample.check("config", &["pointer"], (target.epoch, &*target.origin.author), (2, "ops"));
-    let Payload::Body(body) = config.payload(&target.revision).await.unwrap() else { panic!("it is current") };
+    let RevisionBody::Body(body) = config.payload(&target.revision).await.unwrap() else { panic!("it is current") };
     sample.check("config", &[sample.key("config", "body.")], name(&body), json!("Sealed"));
     sample.check(
         "config",
         &["kept.proven"],
-        name(&config.kept(Keep::Proven).await.unwrap().unwrap().body),
+        name(&fleet.revisions().kept(Keep::Proven).await.unwrap().unwrap().body),
         json!("Sealed"),
     );
     let starts = ScheduleStarts::decode(&sample.payload("config", "schedules"));
@@ -114,19 +114,19 @@ async fn configuration(sample: &Sample, fleet: &Coordination, keyring: &Keyring)
     sample.check_whole("objects", "keys", fleet.keys().get(()).await.unwrap().unwrap().record);
     let backup: LastBackup = serde_json::from_slice(&sample.payload("objects", "backup")).unwrap();
     sample.check_whole("objects", "backup", backup);
-    let registration = fleet.integrations().registrations().get("shop").await.unwrap().unwrap().record;
+    let registration = fleet.registrations().get("shop").await.unwrap().unwrap().record;
     sample.check_whole("integrations", "registration.shop", registration);
     sample.check_whole("changes", "journal.n1", fleet.changes().get("n1").await.unwrap().unwrap().record);
     sample.check_whole("changes", "work.", &fleet.brakes().crashes().await.unwrap().at_work[0].record);
     target.activated_at
 }
 
-async fn conversations(sample: &Sample, fleet: &Coordination) {
+async fn conversations(sample: &Sample, fleet: &FleetStore) {
     let (inbox, history) = (fleet.inbox(), fleet.histories().get(("ada", None)).await.unwrap().unwrap().record);
     let said = history.exchanges.iter().map(|said| (said.asked.lines().last().unwrap(), &*said.replied)).collect();
     sample.check("histories", &["ada"], said, vec![("first message", "noted"), ("order 1", "noted")]);
     for key in ["ada=7Cmsg-", "ada=7Chook-"].map(|prefix| sample.key("ledger", prefix)) {
-        let outcome = fleet.ledger().outcome("ada", &key["ada=7C".len()..]).await.unwrap().unwrap();
+        let outcome = fleet.outcomes().outcome("ada", &key["ada=7C".len()..]).await.unwrap().unwrap();
         sample.check("ledger", &[key], outcome.reply.as_deref(), Some("noted"));
     }
     for (seat, id, text) in [("ada", "", "order 2"), ("bob", "ask", "How many?"), ("cyd", "", "ask bob")] {
@@ -157,11 +157,11 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
     sample.check("inbox", &[&format!("entry.cyd.{turn}.0")], &*round.answer.calls[0].name, "ask_seat");
     sample.check("inbox", &[&format!("entry.cyd.{turn}.1")], text.contains(&ask), true);
     sample.check_whole("channels", &ask, fleet.channels().get(&ask).await.unwrap().unwrap().record);
-    assert_eq!(fleet.channels().chains().get(&turn).await.unwrap().unwrap().record.id, turn);
+    assert_eq!(fleet.chains().get(&turn).await.unwrap().unwrap().record.id, turn);
 }
 
 /// The budgets, the charge of an HTTP client, and the claims of webhooks.
-pub(super) async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestamp, total: u64, claims: &[&str]) {
+pub(super) async fn accounts(sample: &Sample, fleet: &FleetStore, at: Timestamp, total: u64, claims: &[&str]) {
     let windows = Windows::at(at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
     for (seat, tokens) in [("ada", 1214), ("cyd", 7)] {
         // At a later time, the sample's open reservation would count as spent.
@@ -182,7 +182,7 @@ pub(super) async fn accounts(sample: &Sample, fleet: &Coordination, at: Timestam
             "claims",
             &[key],
             fleet.deliveries().claim(&attempt, HOUR / 2, at).await.unwrap(),
-            Delivery::Seen { until },
+            DeliveryClaim::Seen { until },
         );
     }
 }
@@ -195,7 +195,7 @@ pub(super) async fn read_database(format: &str, events: usize) -> Vec<serde_json
     // The openings only bound the cursors of the event stream.
     stored.retain(|table, rows| *rows > 0 && table != "openings");
     assert_eq!(json!(stored), json!({"revisions": 1, "claims": 2, "events": events, "bootstrap_secrets": 1}));
-    let local = Local::open(&file, Env::system()).await.unwrap();
+    let local = Database::open(&file, Env::system()).await.unwrap();
     let active = local.active().await.unwrap().unwrap();
     assert_eq!((active.epoch, local.applied().await.unwrap().as_ref()), (Some(2), Some(&active)));
     let revision = local.revision(&active.revision).await.unwrap().unwrap();

@@ -1,12 +1,12 @@
 //! Reads what format 4 adds: conversations, open work, reservations, bound seats, bars, values of leases and audit events.
 
-use coordproto::record::budget::Scope;
+use coordproto::record::budget::BudgetScope;
 use coordproto::record::charge::ChargeRecord;
-use coordproto::record::conversation::ConversationKey;
-use coordproto::record::lease::Under;
-use coordproto::record::newest_body::Arrival;
+use coordproto::record::lease::BoundPresence;
 use coordproto::window::{Windows, Zone};
-use engine::Coordination;
+use crewlet_state::fleet_store::FleetStore;
+use nodeproto::record::conversation::ConversationKey;
+use nodeproto::record::newest_body::Arrival;
 use serde_json::json;
 
 use super::format_1::spent;
@@ -26,7 +26,7 @@ async fn format_4_buckets_read_back() {
 
 /// Restores the buckets, and reads what later formats have too. `total` is the company's spend, and `presence` the revision
 /// of the node's first presence.
-pub(super) async fn read(format: &str, total: u64, presence: u64) -> (Sample, Coordination) {
+pub(super) async fn read(format: &str, total: u64, presence: u64) -> (Sample, FleetStore) {
     let (sample, fleet, at) = Box::pin(format_3::read(format)).await;
     leases(&sample, &fleet, presence).await;
     Box::pin(conversations(&sample, &fleet)).await;
@@ -34,7 +34,7 @@ pub(super) async fn read(format: &str, total: u64, presence: u64) -> (Sample, Co
     let windows = Windows::at(at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
     let meters = fleet.budgets().meters(&windows, at).await.unwrap();
     for (seat, tokens, reserved) in [("bob", 37, 600), ("dee", 7, 0)] {
-        let (_, meter) = meters.iter().find(|(scope, _)| *scope == Scope::Seat(seat.into())).unwrap();
+        let (_, meter) = meters.iter().find(|(scope, _)| *scope == BudgetScope::Seat(seat.into())).unwrap();
         sample.check(
             "budgets",
             &[&format!("seat=3A{seat}")],
@@ -48,25 +48,24 @@ pub(super) async fn read(format: &str, total: u64, presence: u64) -> (Sample, Co
     let key = sample.key("claims", "bodies");
     let retry = Arrival::new(sample.json("claims", key)["digest"].as_str().unwrap().to_owned(), 99, at + HOUR / 60);
     let other = Arrival::new("another body".to_owned(), 100, at + HOUR / 60);
-    let claimed = fleet.deliveries().claim_bodies("shop", &[retry, other], HOUR / 2).await.unwrap();
+    let claimed = fleet.newest_bodies().claim_bodies("shop", &[retry, other], HOUR / 2).await.unwrap();
     sample.check("claims", &[key], claimed, vec![false, true]);
     (sample, fleet)
 }
 
 /// The node was killed. Its own leases last for seconds, so this decodes them instead of asking for their holder.
-async fn leases(sample: &Sample, fleet: &Coordination, presence: u64) {
+async fn leases(sample: &Sample, fleet: &FleetStore, presence: u64) {
     let seats = ["seat.ada", "seat.bob", "seat.cyd", "seat.dee", "node.n1"].map(|key| ("leases", key.to_owned()));
     let duties =
         ["ingress", "maintenance", "scheduler", "gauges", "integrations"].map(|it| ("duties", format!("worker.{it}")));
     for (bucket, key) in seats.iter().chain(&duties) {
         let record = sample.lease(bucket, key);
         let under = record.under.map(|under| *under);
-        let bound = key.starts_with("seat").then(|| Under::new("n1", 1, presence));
+        let bound = key.starts_with("seat").then(|| BoundPresence::new("n1", 1, presence));
         sample.check(bucket, &[key], (&record.owner.unwrap()[..3], record.epoch, under), ("n1:", Some(1), bound));
     }
     for (key, barred) in [("lock.report", false), ("lock.barred", true)] {
-        let held =
-            crewlet::api::leases::ListedLease::from(fleet.holder(&key.replace('.', ":")).await.unwrap().unwrap());
+        let held = crewlet::http::listed_lease(fleet.holder(&key.replace('.', ":")).await.unwrap().unwrap());
         sample.check(
             "duties",
             &[key],
@@ -76,7 +75,7 @@ async fn leases(sample: &Sample, fleet: &Coordination, presence: u64) {
     }
 }
 
-async fn conversations(sample: &Sample, fleet: &Coordination) {
+async fn conversations(sample: &Sample, fleet: &FleetStore) {
     let [t1, t2, t3] = ["t1", "t2", "t3"].map(|key| Some(key.parse::<ConversationKey>().unwrap()));
     let history = fleet.histories().get(("bob", t1.as_ref())).await.unwrap().unwrap().record;
     sample.check(
@@ -86,7 +85,7 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
         Some("my name is Kim"),
     );
     let key = sample.key("ledger", "bob=7C");
-    let outcome = fleet.ledger().outcome("bob", &key["bob=7C".len()..]).await.unwrap().unwrap();
+    let outcome = fleet.outcomes().outcome("bob", &key["bob=7C".len()..]).await.unwrap().unwrap();
     sample.check("ledger", &[key], &outcome.conversation, &t1);
 
     let inbox = fleet.inbox();
@@ -96,7 +95,7 @@ async fn conversations(sample: &Sample, fleet: &Coordination) {
     sample.check_whole("inbox", "failed.bob", inbox.failures("bob").await.unwrap().record);
     let dead = inbox.dead_letter("dee", &inbox.dead_ids("dee").await.unwrap()[0]).await.unwrap().unwrap();
     assert_eq!(dead.record.conversation, t2);
-    let chain = fleet.channels().chains().list().await.unwrap().remove(0).record;
+    let chain = fleet.chains().list().await.unwrap().remove(0).record;
     sample.check("channels", &[sample.key("channels", "chain.")], (chain.asks.len(), &chain.conversation), (1, &t3));
     let work = fleet.conversations().open_work().get(("cyd", &chain.id, t3.as_ref())).await.unwrap().unwrap().record;
     sample.check(

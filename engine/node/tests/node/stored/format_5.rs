@@ -1,8 +1,8 @@
 //! Reads what format 5 adds: tool calls in a history, and several open turns of one seat.
 
-use coordproto::record::journal::Entry;
 use coordproto::window::{Windows, Zone};
-use engine::Coordination;
+use crewlet_state::fleet_store::FleetStore;
+use nodeproto::record::journal::Entry;
 use serde_json::json;
 
 use super::format_1::spent;
@@ -22,7 +22,7 @@ async fn format_5_buckets_read_back() {
 }
 
 /// Restores the buckets, and reads what later formats have too. `of_eve` is the spend of the seat with the open turns.
-pub(super) async fn read(format: &str, of_eve: u64) -> (Sample, Coordination) {
+pub(super) async fn read(format: &str, of_eve: u64) -> (Sample, FleetStore) {
     let (sample, fleet) = Box::pin(format_4::read(format, 1265 + of_eve, 12)).await;
     Box::pin(open_turns(&sample, &fleet)).await;
 
@@ -31,7 +31,7 @@ pub(super) async fn read(format: &str, of_eve: u64) -> (Sample, Coordination) {
         Vec::from_iter(history.calls.iter().map(|call| (call.exchange, &*call.tool, call.arguments.contains('7'))));
     sample.check("histories", &["eve"], calls, vec![(0, "look_up", true)]);
     let key = sample.key("ledger", "eve=7C");
-    let outcome = fleet.ledger().outcome("eve", &key["eve=7C".len()..]).await.unwrap().unwrap();
+    let outcome = fleet.outcomes().outcome("eve", &key["eve=7C".len()..]).await.unwrap().unwrap();
     sample.check("ledger", &[key], (outcome.reply.as_deref(), outcome.calls.len()), (Some("noted"), 1));
 
     let windows = Windows::at(outcome.at, &Zone::parse("zone", "UTC").unwrap()).unwrap();
@@ -43,7 +43,7 @@ pub(super) async fn read(format: &str, of_eve: u64) -> (Sample, Coordination) {
     (sample, fleet)
 }
 
-async fn open_turns(sample: &Sample, fleet: &Coordination) {
+async fn open_turns(sample: &Sample, fleet: &FleetStore) {
     let inbox = fleet.inbox();
     let head = inbox.journal("eve").await.unwrap().record;
     sample.check_whole("inbox", "journal.eve", &head);

@@ -6,9 +6,10 @@ use coordproto::key::{Key, KeyPrefix};
 use coordproto::record::budget::BudgetRecord;
 use coordproto::record::token_base::BASE_MIN;
 use coordproto::slot::BUDGETS;
+use crewlet_state::fleet_store::FleetStore;
+use engine::Acquire;
 use engine::env::Env;
 use engine::store::Bucket;
-use engine::{Acquire, Coordination};
 use serde_json::{Value, json};
 
 use super::format_5::CONTINUED;
@@ -34,7 +35,7 @@ async fn format_6_buckets_read_back() {
 }
 
 /// Checks what the program has left, in a migrated store.
-pub(super) async fn read_program(sample: &Sample, fleet: &Coordination) {
+pub(super) async fn read_program(sample: &Sample, fleet: &FleetStore) {
     lock_and_leader(sample, fleet).await;
     budget(sample, fleet).await;
     for group in GROUPS {
@@ -42,7 +43,7 @@ pub(super) async fn read_program(sample: &Sample, fleet: &Coordination) {
     }
 }
 
-async fn lock_and_leader(sample: &Sample, fleet: &Coordination) {
+async fn lock_and_leader(sample: &Sample, fleet: &FleetStore) {
     let held = fleet.holder("lock:export").await.unwrap().unwrap();
     sample.check("duties", &["lock.export"], (&held.owner[..6], held.epoch), ("relay:", TOKEN));
     assert!(matches!(fleet.acquire("lock:export", HOUR).await.unwrap(), Acquire::Refused(_)));
@@ -51,7 +52,7 @@ async fn lock_and_leader(sample: &Sample, fleet: &Coordination) {
     sample.check("duties", &["leader.api"], (leader.token, leader.value.as_deref()), (2, Some("10.0.0.2:443")));
 }
 
-async fn budget(sample: &Sample, fleet: &Coordination) {
+async fn budget(sample: &Sample, fleet: &FleetStore) {
     const BUCKET: &str = "crewlet-budget-models_budgets";
     let Err(other_zone) = fleet.budget("models", "UTC").await else { panic!("the budget has forgotten its zone") };
     sample.check(BUCKET, &["zone"], other_zone.to_string().contains("counts its days in Europe/Berlin"), true);
@@ -90,7 +91,7 @@ async fn format_6_program_takes_over_the_shards_after_their_ttl_with_higher_toke
     let restored_after = env.now();
     let sample = Sample::restore(BUCKETS).await;
     sample.expire_older_processes().await;
-    let store = engine::connect_to(sample.access()).leases_only().await.unwrap();
+    let store = FleetStore::connect(engine::connect_to(sample.access())).await.unwrap();
     let take_all = async |group: &str| {
         let member = Member::holding_all(store.shards(group, SHARDS).await.unwrap()).await;
         assert!(env.now().since(restored_after) >= GROUP_TTL, "{group}: the older shards were still live");

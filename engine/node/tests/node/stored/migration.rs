@@ -8,11 +8,12 @@ use coordproto::key::Key;
 use coordproto::record::hints::HintRecord;
 use coordproto::record::token_base::{self, BASE_MIN};
 use coordproto::slot::{EPOCHS, LEASES};
+use crewlet_state::fleet_store::FleetStore;
+use engine::Acquire;
 use engine::env::Env;
-use engine::lease::{Config, Leases};
-use engine::store::memory::Memory;
-use engine::store::{Bucket, BucketSpec, Expect, OpenError, Store, Write};
-use engine::{Acquire, Coordination};
+use engine::lease::{LeaseConfig, Leases};
+use engine::store::memory::MemoryStore;
+use engine::store::{Bucket, BucketSpec, ExpectedRevision, OpenError, Store, WriteContent};
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
 use kit::{Fleet, SOON};
@@ -23,9 +24,9 @@ use super::sample::{HOUR, Sample, subject};
 use crate::program;
 
 /// Opens a sample once its processes have ended, and checks what became of its `epochs`.
-pub(super) async fn open(sample: &Sample) -> Coordination {
+pub(super) async fn open(sample: &Sample) -> FleetStore {
     sample.expire_older_processes().await;
-    let fleet = engine::connect_to(sample.access()).await.unwrap();
+    let fleet = FleetStore::connect(engine::connect_to(sample.access())).await.unwrap();
     let mut seats_by_node = BTreeMap::<String, Vec<&str>>::new();
     for key in sample.keys("epochs").filter(|key| key.contains('.')) {
         let stored = program::bucket(&fleet, &EPOCHS).get(&Key::parse(key).unwrap()).await.unwrap();
@@ -43,7 +44,7 @@ pub(super) async fn open(sample: &Sample) -> Coordination {
     fleet
 }
 
-pub(super) async fn hints(fleet: &Coordination, node: &str) -> HintRecord {
+pub(super) async fn hints(fleet: &FleetStore, node: &str) -> HintRecord {
     let stored = program::bucket(fleet, &EPOCHS).get(&HintRecord::key(node).unwrap()).await.unwrap();
     HintRecord::decode(&stored.unwrap().value.unwrap()).unwrap()
 }
@@ -55,7 +56,7 @@ pub(super) async fn assert_closed(sample: &Sample, bucket: &str, key: &str) {
 }
 
 /// Claims a free lease. No counter of a sample has come near [`BASE_MIN`].
-pub(super) async fn claim_above_older_tokens(fleet: &Coordination, name: &str) -> u64 {
+pub(super) async fn claim_above_older_tokens(fleet: &FleetStore, name: &str) -> u64 {
     let Acquire::Held(lease) = fleet.acquire(name, HOUR).await.unwrap() else { panic!("{name} is free") };
     assert!(lease.token() > BASE_MIN, "{name}: {}", lease.token());
     lease.token()
@@ -93,7 +94,7 @@ async fn migration_that_crashes_after_each_change_is_finished_by_the_next_proces
         tokio::select! {
             biased;
             () = new_change => {}
-            opened = engine::connect_to(sample.access()).leases_only().into_future() => drop(opened.unwrap()),
+            opened = FleetStore::connect(engine::connect_to(sample.access())) => drop(opened.unwrap()),
         }
     }
     let count = |verb: &str| sent.iter().filter(|subject| subject.contains(verb)).count();
@@ -108,7 +109,8 @@ async fn migration_that_crashes_after_each_change_is_finished_by_the_next_proces
 async fn processes_that_migrate_at_once_agree_on_the_tokens() {
     let sample = Sample::restore_for(format_6::BUCKETS, HOUR).await;
     sample.expire_older_processes().await;
-    let processes = try_join_all((0..3).map(|_| engine::connect_to(sample.access()).into_future())).await.unwrap();
+    let processes =
+        try_join_all((0..3).map(|_| FleetStore::connect(engine::connect_to(sample.access())))).await.unwrap();
     let mut tokens = Vec::new();
     for process in processes.iter().cycle().take(6) {
         let lease = process.wait_for("lock:shared", HOUR).await.unwrap();
@@ -126,7 +128,7 @@ async fn tokens_of_a_lifted_store_continue_above_its_sequence() {
     let sample = Sample::restore("format-1/buckets.jsonl").await;
     sample.expire_older_processes().await;
     sample.api("PURGE", "epochs", &json!({"filter": ">", "seq": LIFTED})).await;
-    let fleet = engine::connect_to(sample.access()).leases_only().await.unwrap();
+    let fleet = FleetStore::connect(engine::connect_to(sample.access())).await.unwrap();
     for name in ["seat:new", "lock:new"] {
         assert!(claim_above_older_tokens(&fleet, name).await > LIFTED, "{name}");
     }
@@ -154,14 +156,14 @@ async fn node_that_meets_an_older_process_names_it_and_changes_nothing_until_it_
 #[tokio::test(start_paused = true)]
 async fn opening_beside_a_running_older_process_ends_with_its_name() {
     let env = Env::seeded(1);
-    let store = Memory::new(env.clone());
-    let config = Config::default();
+    let store = MemoryStore::new(env.clone());
+    let config = LeaseConfig::default();
     let leases = store.open(&BucketSpec::of(&LEASES, &config.prefix, config.lease_ttl, 1)).await.unwrap();
     let presence = r#"{"resource":"node:n2","owner":"n2:7","epoch":1,"ttl_ms":45000,"protocol":4}"#;
     let renew = async {
         loop {
             let key = Key::parse("node.n2").unwrap();
-            let _stored = leases.put(&key, Write::Value(presence.into()), Expect::Any).await.unwrap();
+            let _stored = leases.put(&key, WriteContent::Value(presence.into()), ExpectedRevision::Any).await.unwrap();
             env.sleep(Duration::from_secs(15)).await;
         }
     };

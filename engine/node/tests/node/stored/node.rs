@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use coordproto::record::change::Kind;
-use coordproto::record::kept::{Keep, Trial};
 use coordproto::record::status::{ApplyStatus, StatusRecord};
 use coordproto::window::{Windows, Zone};
 use crewlet::control::document::Content;
-use crewlet::local::{Active, EventQuery, Local, ScheduledRun};
-use crewlet::seal::Keyring;
-use engine::Coordination;
+use crewlet_state::database::{Active, Database, EventQuery, ScheduledRun};
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::seal::Keyring;
 use engine::env::Env;
-use engine::slots::config::Payload;
-use engine::slots::deliveries::Delivery;
+use engine::slots::config::RevisionBody;
+use engine::slots::deliveries::DeliveryClaim;
 use jiff::Timestamp;
+use nodeproto::record::change::Kind;
+use nodeproto::record::kept::{Keep, Trial};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -60,7 +60,7 @@ pub(crate) fn keyring() -> Keyring {
 
 /// The summary and the document of a sealed body.
 fn opened(body: &[u8]) -> (String, Value) {
-    assert_eq!(crewlet::seal::sealed_with(body), Some("test-key"));
+    assert_eq!(crewlet_state::seal::sealed_with(body), Some("test-key"));
     let content = Content::open(&keyring(), body).unwrap();
     (content.summary.clone(), content.document().unwrap())
 }
@@ -86,7 +86,7 @@ async fn format_2_node_buckets_read_back() {
 }
 
 /// The node released every lease when it stopped.
-async fn leases(sample: &Sample, fleet: &Coordination) {
+async fn leases(sample: &Sample, fleet: &FleetStore) {
     for (bucket, key) in [
         ("leases", "seat.ada"),
         ("leases", "node.n1"),
@@ -100,25 +100,27 @@ async fn leases(sample: &Sample, fleet: &Coordination) {
     }
 }
 
-async fn configuration(sample: &Sample, fleet: &Coordination) {
+async fn configuration(sample: &Sample, fleet: &FleetStore) {
     let config = fleet.config();
     let target = config.target().await.unwrap().unwrap();
     let found = (&*target.revision, target.epoch, target.activated_at, &*target.origin.author);
     sample.check("config", &["pointer"], found, (CURRENT, EPOCH, ACTIVATED, "ops"));
-    let Payload::Body(body) = config.payload(CURRENT).await.unwrap() else { panic!("it is current") };
+    let RevisionBody::Body(body) = config.payload(CURRENT).await.unwrap() else { panic!("it is current") };
     sample.check("config", &[sample.key("config", "body.")], opened(&body), applied("Current"));
 
     for (key, keep, revision, epoch, name) in [
         ("kept.proven", Keep::Proven, CURRENT, EPOCH, "Current"),
         ("kept.before.", Keep::Before(CURRENT), FIRST, 10, "First"),
     ] {
-        let kept = config.kept(keep).await.unwrap().unwrap();
+        let kept = fleet.revisions().kept(keep).await.unwrap().unwrap();
         let found = (&*kept.was.revision, kept.was.epoch, opened(&kept.body));
         sample.check("config", &[sample.key("config", key)], found, (revision, epoch, applied(name)));
     }
 
-    let (armed, undone) =
-        (config.trial(CURRENT).await.unwrap().unwrap().record, config.undone().await.unwrap().unwrap());
+    let (armed, undone) = (
+        fleet.revisions().trial(CURRENT).await.unwrap().unwrap().record,
+        fleet.revisions().undone().await.unwrap().unwrap(),
+    );
     for (key, trial, revision, state, name) in
         [("trial.", armed, CURRENT, Trial::Armed(3600), "Current"), ("undone", undone, UNDONE, Trial::Undone, "Undone")]
     {
@@ -137,7 +139,7 @@ async fn configuration(sample: &Sample, fleet: &Coordination) {
     sample.check("status", &["n1"], reports.collect(), vec![("n1".to_owned(), report)]);
 }
 
-async fn seat(sample: &Sample, fleet: &Coordination) {
+async fn seat(sample: &Sample, fleet: &FleetStore) {
     let history = fleet.histories().get(("ada", None)).await.unwrap().unwrap().record;
     let said = history.exchanges.iter().map(|said| (said.asked.lines().last().unwrap(), &*said.replied)).collect();
     let expected = vec![("first message", "answer 1"), ("order 1", "answer 2")];
@@ -151,7 +153,7 @@ async fn seat(sample: &Sample, fleet: &Coordination) {
     let claims = fleet.deliveries();
     let claim = claims.claim(&claims.attempt("shop", "d1").unwrap(), HOUR / 2, ACTIVATED).await.unwrap();
     let until = "2026-12-26T01:51:20.747599786Z".parse().unwrap();
-    sample.check("claims", &["shop=7Cd1"], claim, Delivery::Seen { until });
+    sample.check("claims", &["shop=7Cd1"], claim, DeliveryClaim::Seen { until });
 
     let waiting = records(fleet.inbox().waiting("ada", 10).await.unwrap());
     let found = waiting.iter().map(|one| (&*one.delivery.id, &*one.delivery.from, &*one.delivery.text)).collect();
@@ -172,7 +174,7 @@ async fn seat(sample: &Sample, fleet: &Coordination) {
     sample.check("budgets", &["org", "seat=3Aada"], [spent(&used.org), spent(&used.seat)], [[13_140; 3]; 2]);
 }
 
-async fn changes(sample: &Sample, fleet: &Coordination) {
+async fn changes(sample: &Sample, fleet: &FleetStore) {
     use Kind::{ConfigActivated as Activated, NodeDrains, NodeJoined, NodeLeft, SeatPaused, SeatsGivenUp, SeatsTaken};
 
     let journal = fleet.changes().get("n1").await.unwrap().unwrap().record;
@@ -192,7 +194,7 @@ async fn format_2_node_database_reads_back() {
     let home = tempfile::tempdir().unwrap();
     copy_database(home.path());
     let stored = rows_by_table(&home.path().join("node.db"));
-    let local = Local::open(&home.path().join("node.db"), Env::system()).await.unwrap();
+    let local = Database::open(&home.path().join("node.db"), Env::system()).await.unwrap();
     let mut read = BTreeMap::new();
 
     let revisions = [(CURRENT, "Current", Some(FIRST)), (UNDONE, "Undone", Some(FIRST)), (FIRST, "First", None)];
@@ -232,7 +234,7 @@ async fn format_2_node_database_reads_back() {
 }
 
 /// Returns how many events it checked.
-async fn events(local: &Local) -> usize {
+async fn events(local: &Database) -> usize {
     let applied = |id, epoch| ("config_revision_applied", format!("{id} applied at epoch {epoch}"), "epoch", epoch);
     let turn = |tokens| ("turn_ended", format!("turn of ada done: 1 rounds, {tokens} tokens"), "tokens", tokens);
     let undone = ("config_revision_undone", format!("{UNDONE} undone by ops: {FIRST} is active"), "epoch", 10);

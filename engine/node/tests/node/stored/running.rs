@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use coordproto::record::token_base::BASE_MIN;
+use crewlet_state::fleet_store::FleetStore;
 use kit::provider::{Provider, Reply};
 use kit::{Node, SOON, free_port, text};
 use reqwest::Method;
@@ -69,7 +70,7 @@ async fn format_2_node_starts_and_continues_its_work() {
 
     // The resume finds the stored pause. The turn then has the waiting message, the history and the sealed key.
     assert_eq!(ask(&node, Method::POST, "/seats/ada/resume", None).await, (204, Value::Null));
-    let fleet = engine::connect_to(sample.access()).await.unwrap();
+    let fleet = FleetStore::connect(engine::connect_to(sample.access())).await.unwrap();
     // The node begins to seal its histories at some time during this test.
     keyring().unseal(&fleet).await.unwrap();
     let history = async || fleet.histories().get(("ada", None)).await.unwrap().unwrap().record;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use async_nats::{Client, HeaderMap};
 use coordproto::record::lease::LeaseRecord;
-use engine::broker::{Access, Cluster, Settings};
+use engine::broker::{Access, ClusterOptions, EmbeddedCluster};
 use engine::env::Env;
 use engine::slots::table::Row;
 use jiff::Timestamp;
@@ -60,7 +60,7 @@ struct Message {
 
 /// A sample in a broker of its own.
 pub(crate) struct Sample {
-    broker: Cluster,
+    broker: EmbeddedCluster,
     client: Client,
     streams: Vec<Stream>,
     /// The subjects that no check has named yet.
@@ -82,7 +82,7 @@ impl Sample {
                 false => streams.last_mut().unwrap().messages.push(serde_json::from_str(line).unwrap()),
             }
         }
-        let broker = Box::pin(Cluster::start(Settings::new(1), Env::system())).await.unwrap();
+        let broker = Box::pin(EmbeddedCluster::start(ClusterOptions::new(1), Env::system())).await.unwrap();
         let options = broker.access().connect_options().await.unwrap().request_timeout(Some(Duration::from_secs(60)));
         let client = Box::pin(options.connect(broker.access().urls())).await.unwrap();
         for stream in &mut streams {

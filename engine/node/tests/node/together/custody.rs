@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crewlet::local::{EventQuery, Local};
+use crewlet_state::database::{Database, EventQuery};
 use engine::env::Env;
 use kit::provider::{Provider, Reply};
 use kit::{Fleet, Node};
@@ -96,7 +96,7 @@ async fn batch_that_two_data_nodes_take_is_kept_once() {
 
     node.signal(Signal::KILL);
     node.ended().await;
-    let local = Local::open(&node.home.join("node.db"), Env::system()).await.unwrap();
+    let local = Database::open(&node.home.join("node.db"), Env::system()).await.unwrap();
     assert_eq!(local.events(&EventQuery { limit: 10, ..EventQuery::default() }).await.unwrap(), []);
 }
 
@@ -107,7 +107,7 @@ async fn nodes_that_missed_1500_events_get_them_all() {
     let mut fleet = Fleet::new(dir.path(), 3);
     fleet.files[2]["node"]["roles"] = json!(["seats"]);
     let file = fleet.home(0).join("node.db");
-    Local::open(&file, env.clone()).await.unwrap().close().await;
+    Database::open(&file, env.clone()).await.unwrap().close().await;
     let fill = format!(
         "WITH RECURSIVE numbers(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM numbers WHERE n < {COUNT})
          INSERT INTO events SELECT 'evt-' || n, 'config_reloaded', 'gone', {} + n, 0, '', 'null' FROM numbers",

@@ -136,7 +136,7 @@ async fn webhooks_with_a_wrong_signature_are_listed() {
     until_shop(&node, json!({"phase": "ready"})).await;
     for body in ["one", "two"] {
         let request = node.http.post(format!("{}/webhooks/by-hand", node.url)).body(body);
-        let request = request.header("X-Signature", crate::signature::sign("wrong-word", body));
+        let request = request.header("X-Signature", crewlet_agents::inbox::signature::sign("wrong-word", body));
         assert_eq!(request.send().await.unwrap().status(), 202);
     }
     let is_counted = async || {

@@ -1,6 +1,6 @@
 //! What a fleet tells about its nodes: the roles that it lacks, what an apply rebuilt, and what the schedules sent.
 
-use crewlet::local::{Local, ScheduledRun};
+use crewlet_state::database::{Database, ScheduledRun};
 use engine::env::Env;
 use kit::{Fleet, Node, ROUTED};
 use rustix::process::Signal;
@@ -47,7 +47,8 @@ async fn fleet_names_its_missing_role_what_it_rebuilt_and_the_runs_of_another_no
     let fleet = without_workers(&dir);
     // n3 had the scheduler's duty before this start.
     std::fs::create_dir_all(fleet.home(2)).unwrap();
-    let (local, at) = (Local::open(&fleet.home(2).join("node.db"), Env::system()).await.unwrap(), Env::system().wall());
+    let (local, at) =
+        (Database::open(&fleet.home(2).join("node.db"), Env::system()).await.unwrap(), Env::system().wall());
     let (id, schedule, seat) = ("a fire".to_owned(), "report".to_owned(), "ada".to_owned());
     local.record_run(&ScheduledRun { id, schedule, seat, due_at: at, fired_at: at }).await.unwrap();
     local.close().await;

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crewlet::api::messages::Message;
 use crewlet::client::Client;
 use engine::env::Env;
 use jiff::Timestamp;
+use nodeproto::api::messages::Message;
 use parking_lot::Mutex;
 use testbed::provider::{Count, Ending, Model, Pace, Provider, Reply, Request};
 

@@ -63,7 +63,7 @@ async fn older_program_that_was_left_running_keeps_its_lock_and_gets_no_other() 
     let _waiter = released_lock(&brokers.url, &waiter_works);
     next_counter_write("the waiter takes a token ahead").await;
 
-    let store = engine::connect(&brokers.url).leases_only().await.unwrap();
+    let store = engine::connect(&brokers.url).await.unwrap();
     assert!(matches!(store.acquire("lock:job", ROUTED).await.unwrap(), Acquire::Refused(_)));
     let late = ["lock", "other", "--url", &brokers.url, "--", "true"];
     assert_ne!(kit::run(text(&released()), &late, &[], "").await.0, 0, "an older program cannot start");

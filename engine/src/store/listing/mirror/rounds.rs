@@ -7,11 +7,13 @@
 //! It does not read through the [page cursor](crate::store::listing::cursor), whose proof ends in a barrier. A listing by the
 //! leader writes nothing, and must notice purges, which only an exact count shows.
 //!
-//! Uses the decisions of [`Mirror`]. Tests: those of [`super`].
+//! Uses the decisions of [`BucketMirror`]. Tests: those of [`super`].
 
 use coordproto::answer::{Cause, Unknown};
-use coordproto::key::Filter;
-use coordproto::listing::{Finding, Head, KEYS_MAX, Mirror, Origin, Round, StreamState, Tail};
+use coordproto::key::KeyFilter;
+use coordproto::listing::{
+    BucketMirror, KEYS_MAX, MirrorProof, MirrorRound, StreamHead, StreamOrigin, StreamState, StreamTail,
+};
 
 use crate::store::listing::batches::BATCH_KEYS;
 use crate::store::listing::paced::{PACED_BATCH_KEYS, pause_after};
@@ -66,9 +68,9 @@ fn unusable(why: &'static str) -> MirrorFailure {
 /// must have been requested after the mirror's last records arrived.
 pub(in crate::store::listing) async fn list<B: Bucket>(
     request: &ListRequest<'_, B>,
-    mirror: &mut Mirror,
-    origin: Option<&Origin>,
-    head: Option<Head>,
+    mirror: &mut BucketMirror,
+    origin: Option<&StreamOrigin>,
+    head: Option<StreamHead>,
 ) -> Result<MirrorListing, MirrorFailure> {
     let ListRequest { filter, barrier, .. } = *request;
     let mut stream = prove(request, mirror, origin, head).await?;
@@ -100,9 +102,9 @@ pub(in crate::store::listing) async fn list<B: Bucket>(
 /// Runs rounds until one proves the mirror. Returns the leader's state in that round.
 async fn prove<B: Bucket>(
     request: &ListRequest<'_, B>,
-    mirror: &mut Mirror,
-    origin: Option<&Origin>,
-    mut first_head: Option<Head>,
+    mirror: &mut BucketMirror,
+    origin: Option<&StreamOrigin>,
+    mut first_head: Option<StreamHead>,
 ) -> Result<StreamState, MirrorFailure> {
     let ListRequest { bucket, barrier, by, .. } = *request;
     let mut stale_heads = 0;
@@ -131,11 +133,11 @@ async fn prove<B: Bucket>(
         };
         read_up_to(request, mirror, &mut round, head.stream.last_seq).await?;
         match mirror.judge(&round) {
-            Finding::Proved => return Ok(head.stream),
-            Finding::Hole => {}
+            MirrorProof::Proved => return Ok(head.stream),
+            MirrorProof::Hole => {}
             // The leader has purged records, and only its index says which.
-            Finding::Surplus if !is_pruned => {
-                mirror.prune(&bucket.index(&Filter::every(), by).await?);
+            MirrorProof::Surplus if !is_pruned => {
+                mirror.prune(&bucket.index(&KeyFilter::every(), by).await?);
                 is_pruned = true;
             }
             _ => return Err(unusable("a mirror with other records than the leader")),
@@ -147,14 +149,14 @@ async fn prove<B: Bucket>(
 /// Reads records until the mirror is at the leader's last sequence.
 async fn read_up_to<B: Bucket>(
     request: &ListRequest<'_, B>,
-    mirror: &mut Mirror,
-    round: &mut Round,
+    mirror: &mut BucketMirror,
+    round: &mut MirrorRound,
     last_seq: u64,
 ) -> Result<(), MirrorFailure> {
     let env = request.bucket.env();
     let mut stale_replies = 0;
     let pauses_until = request.with_half_of_the_time().by;
-    while mirror.judge(round) == Finding::Behind {
+    while mirror.judge(round) == MirrorProof::Behind {
         if stale_replies == STALE_REPLIES_MAX {
             return Err(unknown(Cause::Stale { answered: mirror.cursor(), known: last_seq }).into());
         }
@@ -175,14 +177,14 @@ async fn read_up_to<B: Bucket>(
 /// One batch of the records after the mirror's cursor. With the `last_seq` that is needed, the store may find a cheaper way.
 async fn read_tail<B: Bucket>(
     request: &ListRequest<'_, B>,
-    mirror: &Mirror,
+    mirror: &BucketMirror,
     last_seq: Option<u64>,
-) -> Result<Tail, MirrorFailure> {
+) -> Result<StreamTail, MirrorFailure> {
     let ListRequest { bucket, by, .. } = *request;
     let most = if request.is_paced { PACED_BATCH_KEYS } else { BATCH_KEYS };
     let tail = match last_seq {
         Some(last_seq) => bucket.tail_through(mirror.cursor(), last_seq, most, by).await?,
-        None => bucket.tail(&Filter::every(), mirror.cursor(), most, by).await?,
+        None => bucket.tail(&KeyFilter::every(), mirror.cursor(), most, by).await?,
     };
     if tail.others > 0 {
         return Err(unusable("a record of another writer's format"));

@@ -5,10 +5,10 @@
 use std::io;
 use std::time::Duration;
 
-use crewlet::api::leases::{AcquireLease, HeldLease};
 use crewlet::client::Client;
 use crewlet::client::leases::Reply;
 use engine::env::Env;
+use nodeproto::api::leases::{AcquireLease, HeldLease};
 use rustix::process::Signal;
 use tempfile::TempDir;
 use testbed::{Fleet, Node};

@@ -14,7 +14,7 @@ impl Programs {
     pub(super) async fn connect(cluster: &Access) -> Result<Programs, Failed> {
         let mut programs = Vec::new();
         for url in cluster.exposed().split(',') {
-            programs.push(engine::connect(url).leases_only().await.map_err(failed)?);
+            programs.push(engine::connect(url).await.map_err(failed)?);
         }
         Ok(Programs(programs))
     }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coordproto::fault::Kind as Named;
 use engine::env::{Env, Instant};
+use nodeproto::fault::Kind as Named;
 
 use crate::nodes::account::{Account, Check, Delivery, Interruption};
 use crate::nodes::load::Clock;
@@ -49,7 +49,10 @@ impl Story {
 
     fn log(&mut self, process: &str, second: u32, event: &str) {
         let at = self.clock.wall(self.origin + S * second);
-        self.logs.add(&format!("\nloadgen starts {process}\n{at}  INFO crewlet::seats::claims: {event}\n"), self.clock);
+        self.logs.add(
+            &format!("\nloadgen starts {process}\n{at}  INFO crewlet_agents::seats::claims: {event}\n"),
+            self.clock,
+        );
     }
 
     fn claim(&mut self, process: &str, second: u32, token: u64) {

@@ -1,8 +1,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use coordproto::record::history::Exchange;
 use engine::env::Env;
+use nodeproto::record::history::Exchange;
 
 use crate::nodes::load::Clock;
 use crate::scenarios::chaos::receipts::{CHARGE_TOKENS, Charge, Receipts, Tenure};

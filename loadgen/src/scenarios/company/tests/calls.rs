@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use coordproto::record::outcome::{CallResult, End, Outcome, ToolCall};
+use nodeproto::record::outcome::{CallResult, End, Outcome, ToolCall};
 
 use super::*;
 use crate::nodes::tool::{Entry, Work};

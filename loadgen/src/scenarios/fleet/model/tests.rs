@@ -6,8 +6,8 @@ use std::time::Duration;
 use coordproto::key::Resource;
 use coordproto::lease::LeaseRequest;
 use engine::env::Env;
-use engine::lease::{Claim, Config, Leases, Release, Renew};
-use engine::store::memory::Memory;
+use engine::lease::{LeaseClaim, LeaseConfig, Leases, ReleaseAnswer, RenewAnswer};
+use engine::store::memory::MemoryStore;
 
 use super::*;
 
@@ -24,34 +24,34 @@ impl World {
         World { env: Env::seeded(1), model: Model::default() }
     }
 
-    async fn store(&self) -> Leases<Memory> {
-        let config = Config { prefix: "t".into(), lease_ttl: TTL, ..Config::default() };
-        let memory = Memory::new(self.env.clone());
+    async fn store(&self) -> Leases<MemoryStore> {
+        let config = LeaseConfig { prefix: "t".into(), lease_ttl: TTL, ..LeaseConfig::default() };
+        let memory = MemoryStore::new(self.env.clone());
         // With a clock before 1978, every new store has the same base.
         memory.set_clock(self.env.wall().duration_until(jiff::Timestamp::UNIX_EPOCH));
         Leases::open(self.env.clone(), &memory, &config).await.unwrap()
     }
 
-    async fn claim(&self, store: &Leases<Memory>, name: &str, owner: &str) -> Lease {
+    async fn claim(&self, store: &Leases<MemoryStore>, name: &str, owner: &str) -> Tenure {
         let terms = LeaseRequest::new(Resource::parse(name).unwrap(), owner, TTL);
         match store.claim(&terms).await.unwrap() {
-            Claim::Held(lease) => lease,
-            Claim::Refused(refusal) => panic!("{refusal}"),
+            LeaseClaim::Held(lease) => lease,
+            LeaseClaim::Refused(refusal) => panic!("{refusal}"),
         }
     }
 
     /// A lease of `seat:a` from a separate store. The tokens of all stores rise alike with `tenure`.
-    async fn lease(&self, owner: &str, tenure: u64) -> (Leases<Memory>, Lease) {
+    async fn lease(&self, owner: &str, tenure: u64) -> (Leases<MemoryStore>, Tenure) {
         let store = self.store().await;
         for _ in 1..tenure {
             let before = self.claim(&store, "seat:a", "before").await;
-            assert_eq!(store.release(&before).await.unwrap(), Release::Released);
+            assert_eq!(store.release(&before).await.unwrap(), ReleaseAnswer::Released);
         }
         let lease = self.claim(&store, "seat:a", owner).await;
         (store, lease)
     }
 
-    fn granted(&self, lease: &Lease) {
+    fn granted(&self, lease: &Tenure) {
         self.model.granted(lease, self.env.now());
     }
 
@@ -65,8 +65,8 @@ impl World {
     }
 }
 
-async fn renewed(store: &Leases<Memory>, lease: &mut Lease) {
-    assert_eq!(store.renew(lease).await.unwrap(), Renew::Extended);
+async fn renewed(store: &Leases<MemoryStore>, lease: &mut Tenure) {
+    assert_eq!(store.renew(lease).await.unwrap(), RenewAnswer::Extended);
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,7 +230,7 @@ async fn a_grant_after_a_release_is_right_before_and_after_the_releases_answer()
     world.granted(&first);
     world.pass(S).await;
     world.model.releasing(&first, world.env.now());
-    assert_eq!(store.release(&first).await.unwrap(), Release::Released);
+    assert_eq!(store.release(&first).await.unwrap(), ReleaseAnswer::Released);
     world.pass(S).await;
     let second = world.claim(&store, "seat:a", "second").await;
     world.granted(&second);
@@ -277,7 +277,7 @@ async fn what_ended_long_ago_is_let_go_and_the_last_epoch_never_is() {
         let lease = world.claim(&store, "seat:a", &format!("owner-{minute}")).await;
         world.granted(&lease);
         world.model.releasing(&lease, world.env.now());
-        assert_eq!(store.release(&lease).await.unwrap(), Release::Released);
+        assert_eq!(store.release(&lease).await.unwrap(), ReleaseAnswer::Released);
         world.model.released(&lease);
         world.pass(S * 60).await;
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bytes::Bytes;
-use engine::slots::config::Target;
+use engine::slots::config::ActiveRevision;
 use jiff::Timestamp;
 
 use super::{Verdict, Violation, holds};
@@ -32,21 +32,21 @@ impl Activated {
     }
 
     /// Checks a successful activation of `target`. `before` was the newest epoch when it was sent.
-    pub(crate) fn activated(&mut self, before: u64, revision: &str, target: &Target) -> Verdict {
+    pub(crate) fn activated(&mut self, before: u64, revision: &str, target: &ActiveRevision) -> Verdict {
         let fresh = target.epoch > before && self.won.insert(target.epoch);
         holds(fresh && target.revision == revision, Violation::Record)?;
         self.told(before, Some(target))
     }
 
     /// Checks a refused activation, which returned `target` as current.
-    pub(crate) fn lost(&mut self, before: u64, body: &Bytes, target: &Target) -> Verdict {
+    pub(crate) fn lost(&mut self, before: u64, body: &Bytes, target: &ActiveRevision) -> Verdict {
         self.lost.insert(body.clone());
         self.told(before, Some(target))
     }
 
     /// Checks a read of the pointer. `before` was the newest epoch when it was sent.
-    pub(crate) fn told(&mut self, before: u64, target: Option<&Target>) -> Verdict {
-        let Some(Target { revision, epoch, activated_at, .. }) = target else {
+    pub(crate) fn told(&mut self, before: u64, target: Option<&ActiveRevision>) -> Verdict {
+        let Some(ActiveRevision { revision, epoch, activated_at, .. }) = target else {
             return holds(before == 0, Violation::Record);
         };
         holds(*epoch >= before && self.sent.contains_key(revision), Violation::Record)?;
@@ -65,17 +65,21 @@ impl Activated {
 
 #[cfg(test)]
 mod tests {
-    use coordproto::record::config::Origin;
+    use coordproto::record::config::RevisionOrigin;
 
     use super::*;
 
     const VIOLATION: Verdict = Err(Violation::Record);
 
-    fn target(revision: &str, epoch: u64, second: i64) -> Target {
+    fn target(revision: &str, epoch: u64, second: i64) -> ActiveRevision {
         let at = |second| Timestamp::from_second(second).unwrap();
-        let origin =
-            Origin { author: "a".into(), author_kind: "operator".into(), source: "api".into(), created_at: at(0) };
-        Target { revision: revision.into(), epoch, origin, activated_at: at(second) }
+        let origin = RevisionOrigin {
+            author: "a".into(),
+            author_kind: "operator".into(),
+            source: "api".into(),
+            created_at: at(0),
+        };
+        ActiveRevision { revision: revision.into(), epoch, origin, activated_at: at(second) }
     }
 
     /// Revision `r1` at epoch 3 and `r2` at epoch 5. The activation of the body `lost` was refused.

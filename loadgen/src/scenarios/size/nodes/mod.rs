@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crewlet::control::Control;
-use crewlet::plane::Plane;
 use engine::Coordination;
 use engine::coordination::keeper::seats_per_burst;
 use engine::tasks::{self, Task};
@@ -92,11 +91,9 @@ pub(super) async fn with<T>(
     let work = async |controls: &[Control]| {
         let run = run.clone();
         let controls = controls.to_vec();
-        let of_nodes = controls.iter().filter_map(|control| match &control.deps().plane {
-            Plane::Nats(node) => Some((Source::Nodes, node.clone())),
-            Plane::Memory(_) => None,
-        });
-        run.traffic.watch(of_nodes.chain([(Source::Generator, observer.clone())]).collect());
+        let of_nodes = controls.iter().map(|control| (Source::Nodes, control.deps().fleet_store.connection()));
+        let all = of_nodes.chain([(Source::Generator, observer.connection())]);
+        run.traffic.watch(all.filter_map(|(source, connection)| Some((source, connection?.clone()))).collect());
         let mut nodes = Nodes { run, options, observer, controls, messages, seats: 0, load: None };
         let done = work(&mut nodes).await;
         nodes.pause().await;
@@ -117,10 +114,7 @@ impl Nodes {
 
     /// How many seats the nodes hold, by their own counts.
     fn held(&self) -> u64 {
-        let held = |control: &Control| match &control.deps().plane {
-            Plane::Nats(node) => node.metrics().leases_held("seat"),
-            Plane::Memory(_) => None,
-        };
+        let held = |control: &Control| control.deps().fleet_store.metrics().leases_held("seat");
         self.controls.iter().filter_map(held).sum()
     }
 
@@ -135,11 +129,10 @@ impl Nodes {
     fn start(&mut self) {
         let run = self.run.part();
         let turns = self.options.turns;
-        let time = |control: &Control| match &control.deps().plane {
-            Plane::Nats(node) => Some(tasks::spawn(renewals::time(run.clone(), node.observe_renewals()))),
-            Plane::Memory(_) => None,
+        let time = |control: &Control| {
+            tasks::spawn(renewals::time(run.clone(), control.deps().fleet_store.observe_renewals()))
         };
-        let timing = self.controls.iter().filter_map(time).collect();
+        let timing = self.controls.iter().map(time).collect();
         let sending = tasks::spawn(self.messages.clone().send_all(run.clone(), self.seats, turns));
         self.load = Some(Load { run, sending, _timing: timing });
     }

@@ -6,8 +6,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use coordproto::key::Resource;
-use engine::coordination::keeper::{Burst, Due};
-use engine::lease::Renew;
+use engine::coordination::keeper::{DueRenewal, RenewalBurst};
+use engine::lease::RenewAnswer;
 use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -19,22 +19,22 @@ use crate::measure::recorder::{Outcome, Started};
 type Unanswered = Mutex<HashMap<Resource, Started>>;
 
 /// Records the operation `renew` for every seat of a node.
-pub(super) async fn time(run: Arc<Run>, mut bursts: UnboundedReceiver<Burst>) {
+pub(super) async fn time(run: Arc<Run>, mut bursts: UnboundedReceiver<RenewalBurst>) {
     let bursts = stream::poll_fn(|context| bursts.poll_recv(context));
     let unanswered = Unanswered::default();
     bursts.for_each_concurrent(None, |burst| record(&run, &unanswered, burst)).await;
 }
 
-async fn record(run: &Run, unanswered: &Unanswered, Burst { renewals, sent, results }: Burst) {
-    let start = |due: &Due| run.recorder.op("renew").arrival(due.at).start(sent);
-    let resume = |due: &Due| unanswered.lock().remove(due.lease.resource()).unwrap_or_else(|| start(due));
-    let is_seat = |due: &Due| due.lease.resource().class() == "seat";
+async fn record(run: &Run, unanswered: &Unanswered, RenewalBurst { renewals, sent, results }: RenewalBurst) {
+    let start = |due: &DueRenewal| run.recorder.op("renew").arrival(due.at).start(sent);
+    let resume = |due: &DueRenewal| unanswered.lock().remove(due.lease.resource()).unwrap_or_else(|| start(due));
+    let is_seat = |due: &DueRenewal| due.lease.resource().class() == "seat";
     let started = Vec::from_iter(renewals.iter().map(|due| is_seat(due).then(|| resume(due))));
     let Ok(results) = results.await else { return };
     let ended = results.iter().map(|result| result.renewal.at).max().unwrap_or(sent);
     for ((due, started), result) in renewals.iter().zip(started).zip(results) {
         let Some(started) = started else { continue };
-        match Outcome::of(&result.renewal.answer, |renew| *renew == Renew::Extended) {
+        match Outcome::of(&result.renewal.answer, |renew| *renew == RenewAnswer::Extended) {
             Outcome::Ok => started.finish(Outcome::Ok, ended, 0),
             _ if result.next.is_some() => drop(unanswered.lock().insert(due.lease.resource().clone(), started)),
             _ => {
@@ -51,10 +51,10 @@ mod tests {
     use std::time::Duration;
 
     use engine::Coordination;
-    use engine::coordination::Options;
+    use engine::coordination::CoordinationOptions;
     use engine::env::Env;
-    use engine::store::faulty::{Fault, Faulty, Verb};
-    use engine::store::memory::Memory;
+    use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
+    use engine::store::memory::MemoryStore;
 
     use super::*;
     use crate::measure::histogram::Percentile;
@@ -64,15 +64,15 @@ mod tests {
     /// Times a node with ten seats for six heartbeats. `fault` gets the number of each write of its first seat.
     async fn timed(fault: impl Fn(u32) -> Fault + Send + 'static) -> crate::measure::recorder::Measured {
         let env = Env::seeded(1);
-        let store = Faulty::new(Memory::new(env.clone()), env.clone(), |_| Fault::None);
-        let options = Options { node: None, prefix: "t".to_owned(), replicas: 1, lease_ttl: HEARTBEAT * 3 };
+        let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
+        let options = CoordinationOptions { node: None, prefix: "t".to_owned(), replicas: 1, lease_ttl: HEARTBEAT * 3 };
         let node = Box::pin(Coordination::open(env.clone(), &store, options)).await.unwrap();
         let seat = async |seat| node.acquire(&format!("seat:s{seat}"), HEARTBEAT * 3).await.unwrap();
         let _seats = futures_util::future::join_all((0..10).map(seat)).await;
         env.sleep(HEARTBEAT).await;
         let mut writes = 0..;
         store.choose(move |call| match (call.verb, call.about) {
-            (Verb::Put, "seat.s0") => fault(writes.next().unwrap()),
+            (BucketVerb::Put, "seat.s0") => fault(writes.next().unwrap()),
             _ => Fault::None,
         });
         let run = crate::harness::run::tests::run(&env, &["renew"], HEARTBEAT);

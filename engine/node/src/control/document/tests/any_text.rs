@@ -1,7 +1,7 @@
 //! Any text as a company document or a node file. `tests/fuzz` runs this check too.
 
-use coordproto::company::Company;
 use coordproto::input;
+use nodeproto::company::Company;
 use serde_json::Value;
 
 use crate::control::document::{Finding, Kind, Syntax, parse};

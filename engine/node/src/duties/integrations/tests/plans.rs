@@ -48,9 +48,9 @@ fn value_that_makes_no_request_is_a_finding_without_the_value() {
 #[test]
 fn register_body_needs_version_two_and_cannot_replace_the_config() {
     let mut document = company(&["shop"], A, "s1");
-    assert_eq!(coordproto::company::version(&document), 1);
+    assert_eq!(nodeproto::company::version(&document), 1);
     document["integrations"]["shop"]["register"]["body"] = json!({"config": {}});
-    assert_eq!(coordproto::company::version(&document), 2);
+    assert_eq!(nodeproto::company::version(&document), 2);
     assert!(Company::read(&document).unwrap_err().to_string().contains("register.body.config"));
 }
 

@@ -2,7 +2,7 @@
 
 mod reservations;
 
-use engine::store::faulty::{Fault, Verb};
+use engine::store::faulty::{BucketVerb, Fault};
 use futures_util::future::join_all;
 use serde_json::json;
 
@@ -24,7 +24,7 @@ impl Fleet {
         let roles = json!({"ada": {"budget": {"month": 50}}});
         let company = json!({"name": "acme", "time_zone": "Asia/Kolkata", "budget": {"month": 100}, "roles": roles});
         fleet.runtime.publish(testing::applied(1, &company));
-        let node = async |node: &str| Charges::new(fleet.env.clone(), fleet.plane(node).await, fleet.runtime.clone());
+        let node = async |node: &str| Charges::new(fleet.env.clone(), fleet.join(node).await, fleet.runtime.clone());
         let nodes = [node("n1").await, node("n2").await];
         fleet.with_part(Chargers { nodes })
     }
@@ -44,13 +44,13 @@ impl Fleet {
     fn befall(&self, faults: impl IntoIterator<Item = Fault>) {
         let mut faults = Vec::from_iter(faults).into_iter();
         self.store.choose(move |call| match (call.verb, call.about) {
-            (Verb::Put, "charge.c1") => faults.next().unwrap_or(Fault::None),
+            (BucketVerb::Put, "charge.c1") => faults.next().unwrap_or(Fault::None),
             _ => Fault::None,
         });
     }
 
     /// Gives every call of these kinds on a counter this fault.
-    fn on_counters(&self, verbs: &'static [Verb], about: &'static str, fault: Fault) {
+    fn on_counters(&self, verbs: &'static [BucketVerb], about: &'static str, fault: Fault) {
         self.store.choose(move |call| {
             let is_hit = verbs.contains(&call.verb) && call.bucket.ends_with("budgets") && call.about.contains(about);
             if is_hit { fault } else { Fault::None }
@@ -85,7 +85,7 @@ async fn refused_charge_is_counted_and_names_its_window() {
 #[tokio::test(start_paused = true)]
 async fn repeats_through_two_nodes_charge_once_and_get_the_first_reply() {
     let f = Fleet::new().await;
-    f.on_counters(&[Verb::Put], "", Fault::Delay(SECOND / 4));
+    f.on_counters(&[BucketVerb::Put], "", Fault::Delay(SECOND / 4));
     let replies = join_all((0..10).map(|at| f.repeat(at % 2))).await;
     assert!(replies[0].is_ok() && replies.iter().all(|reply| *reply == replies[0]), "{replies:?}");
     assert_eq!(refuser(f.nodes[0].charge(None, 1, None).await), None);
@@ -130,7 +130,7 @@ async fn charge_that_provably_wrote_nothing_is_made_by_its_repeat() {
         f.nodes[0].charge(Some("bob".into()), 1, Some("c1".into())).await,
         Err(BudgetError::NoSuchSeat(_))
     ));
-    f.on_counters(&[Verb::Put], "", Fault::TooLarge);
+    f.on_counters(&[BucketVerb::Put], "", Fault::TooLarge);
     assert!(matches!(f.repeat(0).await, Err(BudgetError::Unanswered(_))));
     f.befall([]);
     assert_eq!(refuser(f.repeat(1).await), None);
@@ -145,7 +145,7 @@ async fn charge_in_doubt_is_settled_by_its_node_after_a_long_outage() {
         let f = Fleet::new().await;
         // The next write then needs no read.
         assert_eq!(refuser(f.nodes[0].charge(Some("ada".into()), 1, None).await), None);
-        f.on_counters(&[Verb::Put, Verb::Read], about, fault);
+        f.on_counters(&[BucketVerb::Put, BucketVerb::Read], about, fault);
         for node in 0..2 {
             assert!(matches!(f.repeat(node).await, Err(BudgetError::InDoubt(_))), "{about}");
             f.env.sleep(300 * SECOND).await;

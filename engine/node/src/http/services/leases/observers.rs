@@ -8,7 +8,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use coordproto::answer::Error;
-use coordproto::key::{Class, Filter};
+use coordproto::key::{KeyClass, KeyFilter};
+use crewlet_state::fleet_store::FleetStore;
+use crewlet_state::support::race::unless;
 use engine::env::{Env, Instant};
 use engine::lease::LeaseView;
 use engine::tasks::{self, Task};
@@ -17,8 +19,6 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{Semaphore, watch};
 
 use super::{LeaseError, Leases, Name, check_class, check_length, hex};
-use crate::plane::{Plane, on};
-use crate::support::race::unless;
 
 /// The most requests that wait on a node for a change.
 pub(crate) const OBSERVERS_MAX: usize = 512;
@@ -45,7 +45,7 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Clone)]
 pub(crate) enum Target {
     Lease(Name),
-    Class(Class),
+    Class(KeyClass),
 }
 
 /// The live leases of a target.
@@ -57,22 +57,20 @@ pub(crate) struct Snapshot {
 }
 
 impl Target {
-    fn filter(&self) -> Filter {
+    fn filter(&self) -> KeyFilter {
         match self {
-            Target::Lease(name) => Filter::only(name.0.key()),
+            Target::Lease(name) => KeyFilter::only(name.0.key()),
             Target::Class(class) => class.filter(),
         }
     }
 
-    async fn read(&self, plane: &Plane, watch: u64) -> Result<Arc<Snapshot>, Error> {
+    async fn read(&self, fleet_store: &FleetStore, watch: u64) -> Result<Arc<Snapshot>, Error> {
         let leases = match self {
-            Target::Lease(name) => Vec::from_iter(on!(plane, store => store.delegated().get(&name.0).await)?),
-            Target::Class(class) => {
-                on!(plane, store => store.list(class.as_str()).await).map_err(|error| match error {
-                    engine::Error::Unknown(unknown) => unknown,
-                    error => unreachable!("the class is valid: {error}"),
-                })?
-            }
+            Target::Lease(name) => Vec::from_iter(fleet_store.delegated().get(&name.0).await?),
+            Target::Class(class) => fleet_store.list(class.as_str()).await.map_err(|error| match error {
+                engine::Error::Unknown(unknown) => unknown,
+                error => unreachable!("the class is valid: {error}"),
+            })?,
         };
         let mut digest = Sha256::new();
         for lease in &leases {
@@ -124,7 +122,7 @@ impl Leases {
             Target::Lease(_) => Ok(()),
         };
         if wait.is_zero() || (after.is_empty() && can_watch.is_err()) {
-            return Ok(Box::pin(target.read(&self.plane, 0)).await?);
+            return Ok(Box::pin(target.read(&self.fleet_store, 0)).await?);
         }
         can_watch?;
         let full = |_| LeaseError::Crowded { most: OBSERVERS_MAX, what: "requests that wait for a change" };
@@ -164,14 +162,14 @@ impl Leases {
         let (watch, _) = all.entry(filter.as_str().to_owned()).or_insert_with(|| {
             let watch = Arc::<Watch>::default();
             let all = Arc::downgrade(&self.watches.0);
-            (watch.clone(), tasks::spawn(watch.run(self.env.clone(), self.plane.clone(), target.clone(), all)))
+            (watch.clone(), tasks::spawn(watch.run(self.env.clone(), self.fleet_store.clone(), target.clone(), all)))
         });
         Ok((watch.clone(), watch.last.subscribe()))
     }
 }
 
 impl Watch {
-    async fn run(self: Arc<Watch>, env: Env, plane: Plane, target: Target, all: Weak<ByFilter>) {
+    async fn run(self: Arc<Watch>, env: Env, fleet_store: FleetStore, target: Target, all: Weak<ByFilter>) {
         let filter = target.filter();
         // Observers subscribe under this lock, so none is left with a watch that has ended without an error.
         let close = |has_failed: bool| {
@@ -179,7 +177,7 @@ impl Watch {
             let mut all = all.lock();
             (has_failed || self.last.is_closed()) && all.remove(filter.as_str()).is_some()
         };
-        if let Err(error) = Box::pin(self.read_on(&env, &plane, &target, || close(false))).await {
+        if let Err(error) = Box::pin(self.read_on(&env, &fleet_store, &target, || close(false))).await {
             self.last.send_replace(Some(Err(error)));
             env.sleep(REUSE_FOR).await;
             close(true);
@@ -187,11 +185,17 @@ impl Watch {
     }
 
     /// Reads whenever a read is wanted or due, until the watch has been unused for a while and `close` succeeds.
-    async fn read_on(&self, env: &Env, plane: &Plane, target: &Target, close: impl Fn() -> bool) -> Result<(), Error> {
+    async fn read_on(
+        &self,
+        env: &Env,
+        fleet_store: &FleetStore,
+        target: &Target,
+        close: impl Fn() -> bool,
+    ) -> Result<(), Error> {
         let id = env.random();
         let mut wanted = self.wanted.subscribe();
         let mut used = env.now();
-        let mut follower = on!(plane, store => store.delegated().follower(target.filter()));
+        let mut follower = fleet_store.delegated().follower(target.filter());
         loop {
             follower.until_open().await?;
             wanted.mark_unchanged();
@@ -202,7 +206,7 @@ impl Watch {
                 return Ok(());
             }
             let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            let snapshot = target.read(plane, id).await?;
+            let snapshot = target.read(fleet_store, id).await?;
             let next = follower.next_read((began, &snapshot.leases), CONFIRM_EVERY);
             self.last.send_replace(Some(Ok((number, began, snapshot))));
             env.sleep(READ_PAUSE).await;

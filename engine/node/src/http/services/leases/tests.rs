@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use coordproto::answer::Landing;
-use coordproto::key::Class;
-use coordproto::waiters::Notice;
+use coordproto::key::KeyClass;
+use coordproto::waiters::WaiterNotice;
 use engine::lease::LeaseView;
-use engine::store::faulty::{Call, Fault, FaultRates, Faulty, Verb};
-use engine::{Acquire, Coordination, coordination};
+use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultRates, FaultyStore};
+use engine::{Acquire, coordination};
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
 
@@ -55,12 +55,12 @@ impl Fleet {
 
     async fn with_replicas(seed: u64, rates: FaultRates, replicas: u8) -> Fleet {
         let mut fleet = testing::fleet_on_paused_clocks(seed);
-        fleet.store = Faulty::seeded(fleet.counts.clone(), fleet.env.clone(), rates);
+        fleet.store = FaultyStore::seeded(fleet.counts.clone(), fleet.env.clone(), rates);
         let node = async |node: &str| loop {
-            let options = coordination::Options { lease_ttl: TTL, replicas, ..testing::options(node) };
-            let store = kit::AnyStore::new(fleet.store.clone());
-            if let Ok(store) = Box::pin(Coordination::open(fleet.env.clone(), &store, options)).await {
-                return Leases::new(fleet.env.clone(), Plane::Test(store));
+            let options = coordination::CoordinationOptions { lease_ttl: TTL, replicas, ..testing::options(node) };
+            let store = fleet.store.clone();
+            if let Ok(store) = Box::pin(FleetStore::open(fleet.env.clone(), &store, options)).await {
+                return Leases::new(fleet.env.clone(), store);
             }
         };
         let nodes = [node("n1").await, node("n2").await];
@@ -90,8 +90,8 @@ impl Fleet {
     }
 
     /// Collects the requests about the lease's record from now on.
-    fn record_requests(&self) -> Arc<Mutex<Vec<Verb>>> {
-        let requests = Arc::<Mutex<Vec<Verb>>>::default();
+    fn record_requests(&self) -> Arc<Mutex<Vec<BucketVerb>>> {
+        let requests = Arc::<Mutex<Vec<BucketVerb>>>::default();
         let seen = requests.clone();
         self.store.choose(move |call| {
             if is_record(call) {
@@ -103,7 +103,7 @@ impl Fleet {
     }
 
     /// Gives the next calls of this kind on the lease's record these faults.
-    fn befall(&self, verb: Verb, faults: impl IntoIterator<Item = Fault>) {
+    fn befall(&self, verb: BucketVerb, faults: impl IntoIterator<Item = Fault>) {
         let mut faults = Vec::from_iter(faults).into_iter();
         self.store.choose(move |call| {
             if call.verb == verb && is_record(call) { faults.next().unwrap_or(Fault::None) } else { Fault::None }
@@ -112,8 +112,8 @@ impl Fleet {
 }
 
 impl Leases {
-    fn library(&self) -> &crate::testing::Joined {
-        let Plane::Test(library) = &self.plane else { unreachable!() };
+    fn library(&self) -> &crewlet_state::fleet_store::FleetStore {
+        let library = &self.fleet_store;
         library
     }
 
@@ -126,11 +126,11 @@ impl Leases {
     }
 
     async fn list(&self, class: &str) -> Result<Vec<LeaseView>, LeaseError> {
-        Ok(self.observe(&Target::Class(Class::parse(class)?), "", Duration::ZERO, || false).await?.leases.clone())
+        Ok(self.observe(&Target::Class(KeyClass::parse(class)?), "", Duration::ZERO, || false).await?.leases.clone())
     }
 }
 
-fn is_record(call: &Call<'_>) -> bool {
+fn is_record(call: &BucketCall<'_>) -> bool {
     call.bucket.ends_with("duties") && call.about == "lock.report"
 }
 
@@ -243,7 +243,7 @@ async fn repeated_acquire_through_the_first_node_keeps_a_tenure_that_another_nod
 async fn renewal_through_a_node_that_never_saw_the_lease_takes_two_requests() {
     let f = Fleet::new().await;
     // Every node reads the names of the nodes every few seconds.
-    on!(&f.nodes[1].plane, store => store.names("node").await).unwrap();
+    f.nodes[1].fleet_store.names("node").await.unwrap();
     let first = f.acquire(0, ANN).await.unwrap();
     for _ in 0..3 {
         f.env.sleep(TTL * 3 / 4).await;
@@ -258,7 +258,7 @@ async fn renewal_through_a_node_that_never_saw_the_lease_takes_two_requests() {
 async fn stale_read_never_makes_a_lease_lost() {
     let f = Fleet::new().await;
     let first = f.acquire(0, ANN).await.unwrap();
-    f.befall(Verb::Read, [Fault::Before]);
+    f.befall(BucketVerb::Read, [Fault::Before]);
     assert_eq!(f.renew(1, first, ANN).await, Ok(first), "a deposed leader has no record");
 
     // Such a leader has the record of an earlier tenure, or an expired one of this tenure.
@@ -273,7 +273,7 @@ async fn stale_read_never_makes_a_lease_lost() {
             f.env.sleep(TTL / 2).await;
             assert_eq!(f.renew(0, token, ANN).await, Ok(token));
         }
-        f.befall(Verb::Read, [Fault::Stale]);
+        f.befall(BucketVerb::Read, [Fault::Stale]);
         assert_eq!(f.renew(1, token, ANN).await, Ok(token), "earlier: {earlier}");
     }
 }
@@ -283,8 +283,8 @@ async fn without_a_quorum_a_missing_record_and_a_listing_are_unknown() {
     let f = Fleet::clustered().await;
     let first = f.acquire(0, ANN).await.unwrap();
     f.store.choose(|call| match call.verb {
-        Verb::Read => Fault::Before,
-        Verb::Put => Fault::DropRequest,
+        BucketVerb::Read => Fault::Before,
+        BucketVerb::Put => Fault::DropRequest,
         _ => Fault::None,
     });
     assert_eq!(landing(f.nodes[1].renew(&f.name, first, ANN).await), Landing::Settled);
@@ -295,7 +295,7 @@ async fn without_a_quorum_a_missing_record_and_a_listing_are_unknown() {
 async fn renewal_in_doubt_is_never_released_by_its_node() {
     let f = Fleet::new().await;
     let first = f.acquire(0, ANN).await.unwrap();
-    f.befall(Verb::Put, [Fault::DropReply]);
+    f.befall(BucketVerb::Put, [Fault::DropReply]);
     assert_eq!(landing(f.nodes[0].renew(&f.name, first, ANN).await), Landing::InFlight);
     for _ in 0..6 {
         f.env.sleep(TTL / 2).await;
@@ -308,7 +308,7 @@ async fn renewal_in_doubt_is_never_released_by_its_node() {
 async fn rollback_of_an_acquire_in_doubt_spares_the_lease_of_its_repeat() {
     for renews in [false, true] {
         let f = Fleet::new().await;
-        f.befall(Verb::Put, [Fault::DropReply, Fault::Delay(SECOND)]);
+        f.befall(BucketVerb::Put, [Fault::DropReply, Fault::Delay(SECOND)]);
         assert_eq!(landing(f.wait(0, ANN, Duration::ZERO).await), Landing::InFlight);
         f.env.sleep(SECOND / 10).await;
         let first = f.listed().await[0];
@@ -321,7 +321,7 @@ async fn rollback_of_an_acquire_in_doubt_spares_the_lease_of_its_repeat() {
 #[tokio::test(start_paused = true)]
 async fn client_that_hangs_up_in_a_claim_or_a_wait_blocks_nothing() {
     let f = Fleet::new().await;
-    f.befall(Verb::Put, [Fault::Delay(2 * SECOND)]);
+    f.befall(BucketVerb::Put, [Fault::Delay(2 * SECOND)]);
     assert!(f.env.within(f.env.now() + SECOND, f.acquire(0, ANN)).await.is_err());
     f.env.sleep(SECOND / 10).await;
     let token = f.acquire(1, BOB).await.unwrap();
@@ -373,7 +373,7 @@ async fn hundred_waiters_ask_the_brokers_as_one_and_leave_when_the_node_stops() 
 #[tokio::test(start_paused = true)]
 async fn clients_and_the_library_exclude_each_other() {
     let f = Fleet::new().await;
-    let Plane::Test(library) = &f.nodes[0].plane else { unreachable!() };
+    let library = &f.nodes[0].fleet_store;
     let Acquire::Held(lease) = library.acquire("lock:report", TTL).await.unwrap() else { panic!("it is free") };
     let first = lease.token();
     assert_eq!(

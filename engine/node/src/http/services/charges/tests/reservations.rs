@@ -15,7 +15,7 @@ impl Fleet {
         fleet
     }
 
-    async fn reserve(&self, node: usize, id: &str, tokens: u64) -> Result<Result<Hold, Shortage>, BudgetError> {
+    async fn reserve(&self, node: usize, id: &str, tokens: u64) -> Result<Result<TokenHold, Shortage>, BudgetError> {
         Ok(self.nodes[node].reserve(id, Some("ada"), tokens, None).await?.map_err(|no_room| no_room.shortage))
     }
 

@@ -30,7 +30,7 @@ async fn concurrent_acquires_have_one_winner_whose_token_all_others_see() {
 async fn claim_that_lands_after_all_records_have_expired_shows_no_old_token() {
     let f = Fleet::new().await;
     let mut late = Some(Fault::Late(2 * DUTY_TTL_MAX));
-    let has_owner = |call: &Call<'_>| String::from_utf8_lossy(call.value.unwrap_or_default()).contains("job:");
+    let has_owner = |call: &BucketCall<'_>| String::from_utf8_lossy(call.value.unwrap_or_default()).contains("job:");
     f.store.choose(move |call| late.take_if(|_| has_owner(call)).unwrap_or(Fault::None));
     let lands = f.env.now() + 2 * DUTY_TTL_MAX;
     assert_eq!(landing(f.wait(0, ANN, Duration::ZERO).await), Landing::InFlight);
@@ -48,7 +48,7 @@ async fn acquire_of_a_new_or_a_released_lock_is_one_write_and_no_read() {
         f.env.sleep(TTL).await;
         let requests = f.record_requests();
         token = above(token, f.acquire(0, secret).await);
-        assert_eq!(*requests.lock(), [Verb::Put]);
+        assert_eq!(*requests.lock(), [BucketVerb::Put]);
         assert_eq!(f.release(0, token, secret).await, Ok(token));
     }
 }

@@ -8,7 +8,7 @@ use super::*;
 /// Ann holds the lease through the first node, which listens for waiters and knows the broker's clock. Returns her token.
 async fn held() -> (Fleet, u64) {
     let f = Fleet::new().await;
-    on!(&f.nodes[0].plane, store => store.names("node").await).unwrap();
+    f.nodes[0].fleet_store.names("node").await.unwrap();
     let first = tokens(f.wait(0, ANN, WAIT_MAX).await).unwrap();
     (f, first)
 }
@@ -35,9 +35,9 @@ async fn handover_is_one_write_and_a_repeated_release_is_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn long_tenure_is_handed_over_without_a_pause_through_any_node() {
-    use Verb::{Put, Read};
+    use BucketVerb::{Put, Read};
     // The first node's offer after a renewal through the other is stale, so the waiter declines it.
-    let cases: [(usize, usize, &[Verb]); 4] =
+    let cases: [(usize, usize, &[BucketVerb]); 4] =
         [(0, 0, &[Put]), (1, 1, &[Put]), (0, 1, &[Read, Put]), (1, 0, &[Put, Read, Read, Put, Put])];
     for (renews_on, releases_on, expected) in cases {
         let (f, first) = held().await;
@@ -91,7 +91,7 @@ async fn release_is_a_yes_whatever_becomes_of_the_waiters_write() {
     for fault in [Fault::DropRequest, Fault::DropReply, Fault::Late(SECOND), Fault::Delay(SECOND), Fault::Refused] {
         let (f, first) = held().await;
         let release = async {
-            f.befall(Verb::Put, [fault]);
+            f.befall(BucketVerb::Put, [fault]);
             let by = f.env.now() + OFFER_TIMEOUT;
             assert_eq!((f.release(0, first, ANN).await, f.env.now() <= by), (Ok(first), true), "{fault:?}");
         };
@@ -106,7 +106,7 @@ async fn late_offer_leaves_a_later_grant_of_the_same_holder_alone() {
     let (f, first) = held().await;
     let revision = f.nodes[0].list("lock").await.unwrap()[0].revision;
     let expiry = f.env.now() + TTL;
-    let offer = Notice::Offered(KnownVersion { revision, token: first, base: first - revision });
+    let offer = WaiterNotice::Offered(KnownVersion { revision, token: first, base: first - revision });
     let late = async {
         assert_eq!(f.acquire(0, ANN).await, Ok(first));
         f.nodes[0].library().queued().tell(f.name.as_str(), &offer).await;

@@ -6,7 +6,7 @@ use super::*;
 async fn clients_and_tasks_wait_in_one_line_and_hand_over_in_one_write() {
     let f = Fleet::new().await;
     let program = f.join("program").await;
-    on!(&f.nodes[0].plane, store => store.names("node").await).unwrap();
+    f.nodes[0].fleet_store.names("node").await.unwrap();
     let first = tokens(f.wait(0, ANN, WAIT_MAX).await).unwrap();
     let arrive = async |place: u32| {
         f.env.sleep(place * TRIP).await;
@@ -52,7 +52,7 @@ async fn task_hands_over_in_one_write_and_no_read_within_its_process_and_to_anot
         let (granted, (began, requests)) = join(Box::pin(next.wait_for("lock:report", TTL)), release).await;
         let granted = granted.unwrap();
         above(first, Ok(granted.token()));
-        assert_eq!((requests.lock().clone(), f.env.now()), (vec![Verb::Put], began), "{}", next.node());
+        assert_eq!((requests.lock().clone(), f.env.now()), (vec![BucketVerb::Put], began), "{}", next.node());
         assert!(granted.release().await.unwrap());
     }
 }

@@ -1,7 +1,7 @@
 //! Values, bars and forced ends.
 
 use super::*;
-use crate::api::leases::ListedLease;
+use crate::http::leases::listed_lease;
 
 impl Fleet {
     async fn bar(&self, token: u64) -> Result<Duration, Option<u64>> {
@@ -12,7 +12,7 @@ impl Fleet {
     async fn attach(&self, value: Option<&str>) -> Result<Option<String>, LeaseError> {
         let terms = Terms { holder: "job", secret: ANN, ttl: TTL, value };
         Box::pin(self.nodes[0].acquire(&self.name, &terms, self.env.now(), || false)).await?.unwrap();
-        Ok(ListedLease::from(self.nodes[1].list("lock").await?.remove(0)).value)
+        Ok(listed_lease(self.nodes[1].list("lock").await?.remove(0)).value)
     }
 }
 
@@ -28,7 +28,7 @@ async fn value_has_a_limit_and_belongs_to_one_tenure() {
     // A claim of release 0.2.0 inherits the record's data.
     let mut inherited = f.nodes[1].list("lock").await.unwrap().remove(0);
     inherited.owner = "next:1".to_owned();
-    assert_eq!(ListedLease::from(inherited).value, None);
+    assert_eq!(listed_lease(inherited).value, None);
     assert_eq!(f.release(1, first, ANN).await, Ok(first));
     assert_eq!((f.attach(None).await, f.attach(Some("late")).await), (Ok(None), Ok(None)));
 }
@@ -58,7 +58,7 @@ async fn bar_that_a_renewal_overtakes_keeps_that_grant() {
     let f = Fleet::new().await;
     let first = f.acquire(0, ANN).await.unwrap();
     f.env.sleep(TTL / 2).await;
-    f.befall(Verb::Put, [Fault::Delay(SECOND / 5)]);
+    f.befall(BucketVerb::Put, [Fault::Delay(SECOND / 5)]);
     let renewal = async {
         f.env.sleep(SECOND / 10).await;
         assert_eq!(f.renew(0, first, ANN).await, Ok(first));
@@ -74,7 +74,7 @@ async fn bar_that_a_renewal_overtakes_keeps_that_grant() {
 async fn bar_that_is_stored_late_is_in_doubt_and_misses_the_next_tenure() {
     let f = Fleet::new().await;
     let first = f.acquire(0, ANN).await.unwrap();
-    f.befall(Verb::Put, [Fault::Late(2 * TTL)]);
+    f.befall(BucketVerb::Put, [Fault::Late(2 * TTL)]);
     let lands = f.env.now() + 2 * TTL;
     assert_eq!(landing(Err(f.nodes[1].bar(&f.name, first).await.unwrap_err())), Landing::InFlight);
     let second = above(first, tokens(f.wait(0, BOB, 2 * TTL).await));

@@ -36,7 +36,7 @@ async fn waiter_beside_a_looping_worker_gets_the_next_release() {
 #[tokio::test(start_paused = true)]
 async fn waiters_on_five_nodes_ask_as_one_and_are_served_in_order_of_arrival() {
     let f = Fleet::new().await;
-    let node = async |node| Leases::new(f.env.clone(), f.plane(&format!("m{node}")).await);
+    let node = async |node| Leases::new(f.env.clone(), f.join(&format!("m{node}")).await);
     let nodes = join_all((0..5).map(node)).await;
     let first = f.acquire(0, ANN).await.unwrap();
     let waiter = async |(at, node): (u32, usize)| {
@@ -64,7 +64,7 @@ async fn waiters_on_five_nodes_ask_as_one_and_are_served_in_order_of_arrival() {
 #[tokio::test(start_paused = true)]
 async fn handover_from_a_node_that_does_not_listen_takes_three_round_trips_with_its_release() {
     let f = Fleet::new().await;
-    on!(&f.nodes[0].plane, store => store.names("node").await).unwrap();
+    f.nodes[0].fleet_store.names("node").await.unwrap();
     let first = f.acquire(0, ANN).await.unwrap();
     let release = async {
         f.env.sleep(TRIP).await;
@@ -83,7 +83,7 @@ async fn dead_node_delays_a_waiter_for_a_second_and_no_other_acquire() {
     let f = Fleet::new().await;
     let first = tokens(f.wait(0, ANN, WAIT_MAX).await).unwrap();
     f.env.sleep(TRIP).await;
-    let dead = Notice::Waiting { node: "n3:1".to_owned(), since: Some(0), granted: 0 };
+    let dead = WaiterNotice::Waiting { node: "n3:1".to_owned(), since: Some(0), granted: 0 };
     f.nodes[1].library().queued().tell(f.name.as_str(), &dead).await;
     let died = f.env.now();
     f.env.sleep(TRIP).await;
@@ -173,7 +173,7 @@ async fn busy_node_keeps_its_place_and_one_without_the_store_loses_it() {
     for (delay, is_overtaken) in [(SILENCE + TRIP, false), (2 * SLOW_CLAIM_MAX, true)] {
         let f = Fleet::new().await;
         let (_, link, store) = f.join_apart(&f.env, "busy").await;
-        let busy = Leases::new(f.env.clone(), Plane::Test(store));
+        let busy = Leases::new(f.env.clone(), store);
         let first = f.acquire(0, ANN).await.unwrap();
         let terms = Terms { holder: "job", secret: BOB, ttl: TTL, value: None };
         let second = async {

@@ -12,7 +12,7 @@ impl Fleet {
 
     /// Makes new watches deliver nothing, as a replica does that is cut off.
     fn silence_watches(&self) {
-        self.store.choose(|call| if call.verb == Verb::KeyScan { Fault::Silent(0) } else { Fault::None });
+        self.store.choose(|call| if call.verb == BucketVerb::KeyScan { Fault::Silent(0) } else { Fault::None });
     }
 }
 
@@ -64,7 +64,7 @@ async fn requests_of(observers: u32, target: &Target) -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn two_hundred_observers_see_each_change_but_no_renewal_and_cost_what_one_does() {
-    for target in [Target::Lease(Name::parse("report").unwrap()), Target::Class(Class::parse("lock").unwrap())] {
+    for target in [Target::Lease(Name::parse("report").unwrap()), Target::Class(KeyClass::parse("lock").unwrap())] {
         assert_eq!(Box::pin(requests_of(200, &target)).await, Box::pin(requests_of(1, &target)).await);
     }
 }
@@ -88,7 +88,7 @@ async fn observer_that_moves_to_a_stale_watch_never_goes_back() {
 async fn wait_beside_a_deposed_leader_or_on_a_stopping_node_is_unknown() {
     let f = Fleet::new().await;
     let (free, target) = (f.observe(1, "").await.unwrap(), Target::Lease(f.name.clone()));
-    f.store.choose(|call| if call.verb == Verb::Put { Fault::DropRequest } else { Fault::None });
+    f.store.choose(|call| if call.verb == BucketVerb::Put { Fault::DropRequest } else { Fault::None });
     for wait in [MS, WAIT_MAX, Duration::ZERO] {
         let seen = f.nodes[1].observe(&target, &free.version, wait, || false).await;
         assert!(matches!(seen, Err(LeaseError::Store(Error::Unknown(_)))), "{wait:?}: {seen:?}");

@@ -1,0 +1,106 @@
+//! The bucket of one slot, which opens at its first use, and the counts of the slot's operations.
+//!
+//! Each bucket is a stream, and an account may have a limit of those. So a program creates only the buckets that it uses.
+//!
+//! Uses [`Store`]. Tests: `engine/src/slots/buckets.rs`, `engine/tests/engine/connect.rs`.
+
+use std::sync::{Arc, OnceLock};
+
+use coordproto::answer::{Cause, Landing, Unknown};
+use coordproto::slot::Slot;
+use futures_util::future::BoxFuture;
+
+use super::operation::OperationCounts;
+use super::{Bucket, BucketSpec, OpenError, Store};
+use crate::env::Env;
+use crate::shared_check::SharedCheck;
+
+/// Sends the requests that open one bucket.
+type BucketOpener<B> = Box<dyn Fn() -> BoxFuture<'static, Result<B, OpenError>> + Send + Sync>;
+
+/// The bucket of a slot. Clones share the bucket and the counts.
+pub struct SlotBucket<B>(Arc<SlotBucketInner<B>>);
+
+impl<B> Clone for SlotBucket<B> {
+    fn clone(&self) -> Self {
+        SlotBucket(self.0.clone())
+    }
+}
+
+struct SlotBucketInner<B> {
+    env: Env,
+    slot: &'static Slot,
+    opened: OnceLock<B>,
+    opener: BucketOpener<B>,
+    /// A thousand first calls at once share one opening, and its failure too.
+    opening: SharedCheck<Result<B, OpenError>>,
+    counts: OperationCounts,
+}
+
+impl<B: Bucket> SlotBucket<B> {
+    /// A bucket that `store` opens or creates at its first use. It sends nothing.
+    pub(crate) fn unopened<S: Store<Bucket = B>>(env: &Env, store: &S, slot: &'static Slot, spec: BucketSpec) -> Self {
+        let store = store.clone();
+        let opener: BucketOpener<B> = Box::new(move || {
+            let store = store.clone();
+            let spec = spec.clone();
+            Box::pin(async move { store.open_or_create(slot, &spec).await })
+        });
+        SlotBucket::new(env.clone(), slot, opener, OnceLock::new())
+    }
+
+    /// A bucket that is open already.
+    pub fn of_opened(slot: &'static Slot, bucket: B) -> Self {
+        let opener: BucketOpener<B> = Box::new(|| unreachable!("the bucket is open"));
+        SlotBucket::new(bucket.env().clone(), slot, opener, OnceLock::from(bucket))
+    }
+
+    fn new(env: Env, slot: &'static Slot, opener: BucketOpener<B>, opened: OnceLock<B>) -> Self {
+        let counts = OperationCounts::default();
+        SlotBucket(Arc::new(SlotBucketInner { env, slot, opened, opener, opening: SharedCheck::default(), counts }))
+    }
+
+    /// Opens or creates the bucket, unless it is open. After an error, the next call tries again.
+    ///
+    /// # Errors
+    /// As [`Store::open_or_create`].
+    pub async fn open(&self) -> Result<&B, OpenError> {
+        if let Some(bucket) = self.opened() {
+            return Ok(bucket);
+        }
+        // Boxed, so that the rare opening does not enlarge the future of every operation.
+        let bucket = Box::pin(self.0.opening.run(|opened| matches!(opened, Ok(_)), &self.0.opener)).await?;
+        Ok(self.0.opened.get_or_init(|| bucket))
+    }
+
+    /// As [`SlotBucket::open`], for an operation that has not sent its own request yet.
+    ///
+    /// # Errors
+    /// Unknown. Its cause is final if the bucket's settings or the account's limits forbid the use.
+    pub async fn bucket(&self) -> Result<&B, Unknown> {
+        self.open().await.map_err(|error| match error {
+            // Only the creation of the bucket can be in doubt, and not the operation.
+            OpenError::Unknown(unknown) => Unknown { landing: Landing::Settled, ..unknown },
+            refusal => Unknown::settled("open", self.0.slot.name, Cause::BucketUnusable(refusal.to_string().into())),
+        })
+    }
+
+    /// The bucket, if it is open.
+    pub fn opened(&self) -> Option<&B> {
+        self.0.opened.get()
+    }
+
+    /// The slot's row in the table of slots.
+    pub fn slot(&self) -> &'static Slot {
+        self.0.slot
+    }
+
+    /// The clock and the randomness of the bucket.
+    pub fn env(&self) -> &Env {
+        &self.0.env
+    }
+
+    pub(crate) fn counts(&self) -> &OperationCounts {
+        &self.0.counts
+    }
+}

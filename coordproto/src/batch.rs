@@ -1,7 +1,7 @@
 //! Counts the charges of several processes in one write, and each batch of charges once.
 //!
-//! Processes send their batches to the process that counts. The record names the last batch of each sender. So any process may
-//! write any batch, twice or late, and the compare-and-set makes it count once. See `docs/internals/budgets.md`.
+//! Processes send their batches to one process, the writer. The record keeps the number of each sender's last batch. So any process
+//! may write any batch, twice or late, and the compare-and-set makes it count once. See `docs/internals/budgets.md`.
 //!
 //! Tests: `batch/tests.rs`.
 
@@ -13,12 +13,12 @@ use crate::record::budget::{BudgetRecord, CountedBatch, CountedBatches, WindowSp
 use crate::tally::{Ceilings, ChargeResult, RecordTally, TokenCharge, charge_all};
 use crate::window::{ByPeriod, Period, WindowLabel, Windows};
 
-/// How long a record names a batch, in seconds. It must exceed the time for which a sender waits for the result, and the
+/// How long a record keeps a batch's number. It must exceed the time for which a sender waits for the result, and the
 /// differences between the clocks of nodes.
-pub const NAMED_S: i64 = 600;
+pub const BATCH_RETENTION_SECS: i64 = 600;
 
-/// The most batches that a record names.
-pub const NAMED_MAX: usize = 2048;
+/// The most batches whose numbers a record keeps.
+pub const KEPT_BATCHES_MAX: usize = 2048;
 
 /// One charge of a batch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl PendingCharge {
     }
 }
 
-/// An item as it is sent. The process that counts needs only the labels of the windows.
+/// A charge as it is sent. The writer needs only the labels of the windows.
 #[derive(Serialize, Deserialize)]
 struct PendingChargeWire {
     tokens: u64,
@@ -60,9 +60,9 @@ struct PendingChargeWire {
 }
 
 impl From<PendingCharge> for PendingChargeWire {
-    fn from(item: PendingCharge) -> PendingChargeWire {
-        let windows = ByPeriod::from_fn(|period| item.windows[period].label);
-        PendingChargeWire { tokens: item.tokens, windows, check: item.check }
+    fn from(charge: PendingCharge) -> PendingChargeWire {
+        let windows = ByPeriod::from_fn(|period| charge.windows[period].label);
+        PendingChargeWire { tokens: charge.tokens, windows, check: charge.check }
     }
 }
 
@@ -84,10 +84,12 @@ pub struct ChargeBatch {
     pub sender: u64,
     /// Its number. The sender's next batch has a higher one.
     pub number: u64,
-    /// A revision of the record that the sender knew before it sent the batch.
+    /// A revision of the record that the sender knew before it sent the batch. The batch cannot be in that revision or an
+    /// earlier one, so it does not matter which batches the record had forgotten by then.
     pub since: u64,
     /// The charges, in order.
-    pub items: Vec<PendingCharge>,
+    #[serde(rename = "items")]
+    pub charges: Vec<PendingCharge>,
 }
 
 /// The reply to a batch.
@@ -101,7 +103,7 @@ pub enum BatchReply {
         /// The spend before the batch; `None` without a record.
         before: Option<ByPeriod<WindowSpend>>,
     },
-    /// Another process counts. This one did not count the batch.
+    /// The process with this id is the writer. The one that replies did not count the batch.
     Elsewhere(u64),
     /// The write takes long. Send the same batch again.
     Busy,
@@ -110,117 +112,135 @@ pub enum BatchReply {
 }
 
 /// Judges the charges of a batch by the spend before it.
-pub fn judge(before: Option<ByPeriod<WindowSpend>>, items: &[PendingCharge]) -> Vec<ChargeResult> {
-    let record = before.map(bare);
-    charge_all(record.as_ref(), items.iter().map(PendingCharge::charge)).1
+pub fn judge(before: Option<ByPeriod<WindowSpend>>, charges: &[PendingCharge]) -> Vec<ChargeResult> {
+    let record = before.map(record_with_spend);
+    charge_all(record.as_ref(), charges.iter().map(PendingCharge::charge)).1
 }
 
-pub(crate) fn bare(slots: ByPeriod<WindowSpend>) -> BudgetRecord {
+/// A record with this spend, and nothing else.
+pub(crate) fn record_with_spend(slots: ByPeriod<WindowSpend>) -> BudgetRecord {
     BudgetRecord { slots, batches: CountedBatches::default(), newer: Map::new() }
 }
 
-/// Whether a record contains a batch: `None` if it does not.
+/// The reply to a batch that the record contains, or may contain. `None` if the batch is certainly not counted.
 pub fn find(record: &BudgetRecord, revision: u64, batch: &ChargeBatch) -> Option<BatchReply> {
     let last = record.batches.last.iter().find(|last| last.sender == batch.sender);
-    known(&record.batches, last, &record.slots, revision, batch)
+    reply_to_repeat(&record.batches, last, &record.slots, revision, batch)
 }
 
-/// Counts `batches`, in order, in the record that stands at `revision` and was written at `written`. Returns the record to write,
-/// if any, and a reply to each batch.
+/// Counts `batches`, in order, in the record that has `revision` and was written at `written`. Returns the record to write, if
+/// any, and a reply to each batch.
 ///
-/// A batch that other processes may have too must be `named` in the record. `also` is called after the charges of each new
-/// batch, with its position.
+/// Each batch comes with whether it was sent between processes. Only then can it be written twice, so only then does the record
+/// keep its number. `after_charges` is called after the charges of each new batch, with its position.
 pub(crate) fn count<'a>(
     record: Option<&BudgetRecord>,
     revision: u64,
     written: Timestamp,
     batches: impl IntoIterator<Item = (&'a ChargeBatch, bool)>,
-    mut also: impl FnMut(usize, &mut RecordTally),
+    mut after_charges: impl FnMut(usize, &mut RecordTally),
 ) -> (Option<BudgetRecord>, Vec<BatchReply>) {
     let mut tally = RecordTally { record: record.cloned(), changed: false };
-    let mut names = tally.record.as_mut().map(|record| std::mem::take(&mut record.batches)).unwrap_or_default();
+    let mut counted = match &mut tally.record {
+        Some(record) => std::mem::take(&mut record.batches),
+        None => CountedBatches::default(),
+    };
     let mut replies = Vec::new();
-    for (batch, named) in batches {
-        let place = names.last.iter().position(|last| last.sender == batch.sender);
+    for (batch, was_sent) in batches {
+        let sender_index = counted.last.iter().position(|last| last.sender == batch.sender);
+        let senders_last = sender_index.map(|index| &counted.last[index]);
         let before = tally.record.as_ref().map(|record| record.slots);
         if let Some(slots) = &before
-            && let Some(reply) = known(&names, place.map(|place| &names.last[place]), slots, revision, batch)
+            && let Some(reply) = reply_to_repeat(&counted, senders_last, slots, revision, batch)
         {
             replies.push(reply);
             continue;
         }
         replies.push(BatchReply::Counted { revision, before });
-        for item in &batch.items {
-            tally.take(&item.charge());
+        for charge in &batch.charges {
+            tally.apply(&charge.charge());
         }
-        also(replies.len() - 1, &mut tally);
-        let Some(after) = tally.record.as_ref().filter(|_| named && tally.changed) else { continue };
-        let month = before.map(|slots| slots.month).filter(|month| month.label == after.slots.month.label);
-        let counted = CountedBatch {
+        after_charges(replies.len() - 1, &mut tally);
+
+        if !was_sent || !tally.changed {
+            continue;
+        }
+        let Some(after) = &tally.record else { continue };
+        let month_spent_before = match &before {
+            Some(before) if before.month.label == after.slots.month.label => before.month.spent,
+            // The batch began a new record or a new month.
+            _ => 0,
+        };
+        let entry = CountedBatch {
             sender: batch.sender,
             number: batch.number,
             over: revision,
-            before: month.map_or(0, |month| month.spent),
+            before: month_spent_before,
             second: written.as_second(),
         };
-        match place {
-            Some(place) => names.last[place] = counted,
-            None => names.last.push(counted),
+        match sender_index {
+            Some(index) => counted.last[index] = entry,
+            None => counted.last.push(entry),
         }
     }
-    forget(&mut names, written);
-    (tally.into_written().map(|record| BudgetRecord { batches: names, ..record }), replies)
+    forget_old_batches(&mut counted, written);
+    let new_record = tally.into_written().map(|record| BudgetRecord { batches: counted, ..record });
+    (new_record, replies)
 }
 
-fn known(
-    names: &CountedBatches,
-    last: Option<&CountedBatch>,
+/// The reply to a batch that must not be counted now, because it may be counted already. `None` for a new batch.
+fn reply_to_repeat(
+    counted: &CountedBatches,
+    senders_last: Option<&CountedBatch>,
     slots: &ByPeriod<WindowSpend>,
     revision: u64,
     batch: &ChargeBatch,
 ) -> Option<BatchReply> {
-    match last {
-        Some(last) if last.number == batch.number => Some(match before(last, slots, &batch.items) {
+    match senders_last {
+        Some(last) if last.number == batch.number => Some(match spend_before(last, slots, &batch.charges) {
             Some(before) => BatchReply::Counted { revision, before: Some(before) },
             None => BatchReply::Forgotten,
         }),
         // An old copy. Its sender has the result, or no longer waits for it.
         Some(last) if last.number > batch.number => Some(BatchReply::Forgotten),
-        None if batch.since < names.forgotten => Some(BatchReply::Forgotten),
+        // The batch is old enough to be one of those that the record has forgotten.
+        None if batch.since < counted.forgotten => Some(BatchReply::Forgotten),
         _ => None,
     }
 }
 
-/// The spend before a batch, from the spend now: later charges added the same tokens to every slot. `None` if a window has ended
-/// since.
-fn before(
-    last: &CountedBatch,
+/// The spend before a counted batch. `None` if a window has ended since.
+///
+/// The record keeps only the month's spend before it. That is enough, because later charges added the same tokens to every window.
+fn spend_before(
+    counted: &CountedBatch,
     slots: &ByPeriod<WindowSpend>,
-    items: &[PendingCharge],
+    charges: &[PendingCharge],
 ) -> Option<ByPeriod<WindowSpend>> {
-    if items.is_empty() {
+    if charges.is_empty() {
         return Some(*slots);
     }
-    if items.iter().any(|item| item.windows[Period::Month].label != slots.month.label) {
+    if charges.iter().any(|charge| charge.windows[Period::Month].label != slots.month.label) {
         return None;
     }
-    let since = slots.month.spent.checked_sub(last.before)?;
-    let earlier = |slot: WindowSpend| Some(WindowSpend { spent: slot.spent.checked_sub(since)?, ..slot });
+    let spent_since = slots.month.spent.checked_sub(counted.before)?;
+    let earlier = |slot: WindowSpend| Some(WindowSpend { spent: slot.spent.checked_sub(spent_since)?, ..slot });
     Some(ByPeriod { day: earlier(slots.day)?, week: earlier(slots.week)?, month: earlier(slots.month)? })
 }
 
-/// Removes the names of old batches, and remembers how far they reached.
-fn forget(names: &mut CountedBatches, now: Timestamp) {
-    let oldest = now.as_second() - NAMED_S;
-    if names.last.len() > NAMED_MAX {
-        names.last.sort_by_key(|last| std::cmp::Reverse(last.over));
+/// Removes old batches from the record. It notes up to which revision, so that a late copy of one is not taken for new.
+fn forget_old_batches(counted: &mut CountedBatches, now: Timestamp) {
+    let oldest_kept = now.as_second() - BATCH_RETENTION_SECS;
+    if counted.last.len() > KEPT_BATCHES_MAX {
+        // Newest first, so that the limit removes the oldest.
+        counted.last.sort_by_key(|last| std::cmp::Reverse(last.over));
     }
-    let mut place = 0;
-    names.last.retain(|last| {
-        place += 1;
-        let keep = last.second >= oldest && place <= NAMED_MAX;
+    let mut seen = 0;
+    counted.last.retain(|last| {
+        seen += 1;
+        let keep = last.second >= oldest_kept && seen <= KEPT_BATCHES_MAX;
         if !keep {
-            names.forgotten = names.forgotten.max(last.over + 1);
+            counted.forgotten = counted.forgotten.max(last.over + 1);
         }
         keep
     });

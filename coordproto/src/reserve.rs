@@ -3,7 +3,7 @@
 //! The record has one sum for each deadline, so its size does not follow the number of calls. `docs/internals/budgets.md` has the reasons.
 //! Uses [`crate::batch`] and [`crate::tally`]. Tests: `reserve/tests.rs`.
 
-mod order;
+mod budget_write;
 #[cfg(test)]
 mod tests;
 
@@ -14,7 +14,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-pub use self::order::{BudgetWrite, BudgetWriteReply, count};
+pub use self::budget_write::{BudgetWrite, BudgetWriteReply, WriteToCount, count};
 use crate::answer::{BadArgument, Cause};
 use crate::batch::PendingCharge;
 use crate::record::budget::BudgetRecord;
@@ -28,10 +28,10 @@ pub const TOKENS_MAX: u64 = 1_000_000_000_000_000;
 pub const TTL_MAX: Duration = Duration::from_secs(2 * 3600);
 
 /// Deadlines are multiples of this many seconds.
-const DUE_EVERY: i64 = 30;
+const DEADLINE_STEP_SECS: i64 = 30;
 
 /// The field of the record. Earlier releases write it back unchanged.
-const FIELD: &str = "reservations";
+const RESERVATIONS_FIELD: &str = "reservations";
 
 /// Refuses more than [`TOKENS_MAX`].
 ///
@@ -71,7 +71,8 @@ impl TokenHold {
             return Err(BadArgument::new("ttl", format!("{} ms", ttl.as_millis()), rule));
         }
         let ends = now.saturating_add(ttl).unwrap_or(Timestamp::MAX).as_second();
-        let due = Timestamp::from_second((ends.div_euclid(DUE_EVERY) + 1) * DUE_EVERY).unwrap_or(Timestamp::MAX);
+        let due = Timestamp::from_second((ends.div_euclid(DEADLINE_STEP_SECS) + 1) * DEADLINE_STEP_SECS)
+            .unwrap_or(Timestamp::MAX);
         Ok(TokenHold { tokens, due })
     }
 }
@@ -81,7 +82,9 @@ impl TokenHold {
 pub struct HoldChange {
     hold: TokenHold,
     action: HoldAction,
-    item: PendingCharge,
+    /// The windows, ceilings and time of the change. Its tokens are the real cost in a settlement, and otherwise 0.
+    #[serde(rename = "item")]
+    charge: PendingCharge,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,31 +98,34 @@ enum HoldAction {
 impl HoldChange {
     /// Takes the hold if it fits beside what is spent and reserved.
     pub fn take(hold: TokenHold, windows: &Windows, ceilings: Ceilings, now: Timestamp) -> HoldChange {
-        let item = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
-        HoldChange { hold, action: HoldAction::Take, item }
+        let charge = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
+        HoldChange { hold, action: HoldAction::Take, charge }
     }
 
     /// Lets a hold last at least `until`, with all others of its first deadline. One that has ended stays so.
     pub fn renew(hold: TokenHold, until: Timestamp, windows: &Windows, now: Timestamp) -> HoldChange {
-        let item = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
-        HoldChange { hold, action: HoldAction::RenewUntil(until), item }
+        let charge = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
+        HoldChange { hold, action: HoldAction::RenewUntil(until), charge }
     }
 
     /// Ends a hold that was taken, and counts the real `tokens`.
     pub fn settle(hold: TokenHold, tokens: u64, windows: &Windows, now: Timestamp) -> HoldChange {
-        let item = PendingCharge { tokens, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
-        HoldChange { hold, action: HoldAction::Settle, item }
+        let charge = PendingCharge { tokens, windows: windows.clone(), check: Some((Ceilings::default(), now)) };
+        HoldChange { hold, action: HoldAction::Settle, charge }
     }
 }
 
-/// The window to name for refused `tokens`: of those too spent for them the last to end, or else the one with the least room.
+/// The window that a refusal of `tokens` names.
+///
+/// If the spend alone leaves no room in some windows, it is the one of those that ends last. Otherwise it has the least room.
 pub fn tightest(usage: &Usage, ceilings: &Ceilings, tokens: u64) -> Option<CeilingRefusal> {
     let capped = Period::ALL.into_iter().filter_map(|period| {
         Some(CeilingRefusal { window: usage[period].window, used: usage[period].spent, limit: ceilings.of(period)? })
     });
-    capped.max_by_key(|one| {
-        let room = one.limit.get().saturating_sub(one.used);
-        ((room < tokens).then_some(one.window.end), std::cmp::Reverse(room))
+    capped.max_by_key(|candidate| {
+        let room = candidate.limit.get().saturating_sub(candidate.used);
+        let full_until = (room < tokens).then_some(candidate.window.end);
+        (full_until, std::cmp::Reverse(room))
     })
 }
 
@@ -151,27 +157,32 @@ struct OpenHolds {
     /// The later deadlines of the sums that were renewed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     renewed: BTreeMap<Timestamp, Timestamp>,
-    /// The sender, the number and the refused steps of each batch that the record names.
+    /// The sender, the number and the positions of the refused holds, for each batch whose number the record keeps. A repeat of
+    /// the batch must get the same refusals.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     refused: Vec<(u64, u64, Vec<usize>)>,
 }
 
 impl OpenHolds {
     fn of(record: Option<&BudgetRecord>) -> Result<OpenHolds, Cause> {
-        let field = record.and_then(|record| record.newer.get(FIELD));
-        field
-            .map_or_else(|| Ok(OpenHolds::default()), |field| OpenHolds::deserialize(field).map_err(Cause::undecodable))
+        match record.and_then(|record| record.newer.get(RESERVATIONS_FIELD)) {
+            Some(field) => OpenHolds::deserialize(field).map_err(Cause::undecodable),
+            None => Ok(OpenHolds::default()),
+        }
     }
 
+    /// Writes the reservations into `record`, without the entries that are no longer needed.
     fn store(mut self, record: &mut BudgetRecord) {
-        let named = &record.batches.last;
-        self.refused.retain(|(sender, number, _)| named.iter().any(|it| (it.sender, it.number) == (*sender, *number)));
+        let kept_batches = &record.batches.last;
+        self.refused.retain(|(sender, number, _)| {
+            kept_batches.iter().any(|kept| kept.sender == *sender && kept.number == *number)
+        });
         self.due.retain(|_, tokens| *tokens > 0);
-        self.renewed.retain(|first, _| self.due.contains_key(first));
+        self.renewed.retain(|first_deadline, _| self.due.contains_key(first_deadline));
         if self == OpenHolds::default() {
-            record.newer.remove(FIELD);
+            record.newer.remove(RESERVATIONS_FIELD);
         } else {
-            record.newer.insert(FIELD.to_owned(), serde_json::to_value(self).expect("numbers and texts"));
+            record.newer.insert(RESERVATIONS_FIELD.to_owned(), serde_json::to_value(self).expect("numbers and texts"));
         }
     }
 
@@ -182,25 +193,25 @@ impl OpenHolds {
     /// Counts what is due as spent, in the windows of its deadline.
     fn expire(&mut self, record: &mut Option<Cow<'_, BudgetRecord>>, windows: &Windows, now: Timestamp) {
         let Some(record) = record else { return };
-        let deadline = |first: &Timestamp| *self.renewed.get(first).unwrap_or(first);
-        let expired = self.due.extract_if(..=now, |first, _| deadline(first) <= now);
-        let mut expired = Vec::from_iter(expired.map(|(first, tokens)| (deadline(&first), tokens)));
-        // A slot never goes back to an earlier window.
+        let deadline = |first_deadline: &Timestamp| *self.renewed.get(first_deadline).unwrap_or(first_deadline);
+        let expired = self.due.extract_if(..=now, |first_deadline, _| deadline(first_deadline) <= now);
+        let mut expired = Vec::from_iter(expired.map(|(first_deadline, tokens)| (deadline(&first_deadline), tokens)));
+        // Earliest first, because the record never goes back to an earlier window.
         expired.sort_unstable();
         for (due, tokens) in expired {
             let record = record.to_mut();
             for period in Period::ALL.into_iter().filter(|period| windows[*period].start < due) {
-                record.slots[period] = tally::current(&record.slots[period], &windows[period]);
+                record.slots[period] = tally::spend_in(&record.slots[period], &windows[period]);
             }
-            tally::count(record, tokens);
+            tally::add_tokens(record, tokens);
         }
     }
 
     /// Returns `false` for a hold without room. That is written too, so that no refusal rests on a stale record.
-    fn apply(&mut self, tally: &mut RecordTally, HoldChange { hold, action, item }: &HoldChange) -> bool {
-        let record = tally.rolled(&item.windows);
+    fn apply(&mut self, tally: &mut RecordTally, HoldChange { hold, action, charge }: &HoldChange) -> bool {
+        let record = tally.advance_to(&charge.windows);
         match *action {
-            HoldAction::Take => return self.take(record, *hold, item),
+            HoldAction::Take => return self.take(record, *hold, charge),
             HoldAction::RenewUntil(until) => {
                 let deadline = self.renewed.entry(hold.due).or_insert(hold.due);
                 *deadline = until.max(*deadline);
@@ -210,18 +221,19 @@ impl OpenHolds {
                 // What is no longer held has expired, and is counted already.
                 let expired = hold.tokens.saturating_sub(*held);
                 *held -= hold.tokens - expired;
-                tally::count(record, item.tokens.saturating_sub(expired));
+                tally::add_tokens(record, charge.tokens.saturating_sub(expired));
             }
         }
         true
     }
 
-    fn take(&mut self, record: &mut BudgetRecord, hold: TokenHold, item: &PendingCharge) -> bool {
+    fn take(&mut self, record: &mut BudgetRecord, hold: TokenHold, charge: &PendingCharge) -> bool {
         let reserved = self.total();
-        let (ceilings, now) = item.check.unwrap_or_default();
+        let (ceilings, now) = charge.check.unwrap_or_default();
         let mut fits = true;
         for period in Period::ALL {
-            let (slot, Some(ceiling)) = (&mut record.slots[period], ceilings.of(period)) else { continue };
+            let Some(ceiling) = ceilings.of(period) else { continue };
+            let slot = &mut record.slots[period];
             let room = ceiling.get().saturating_sub(slot.spent);
             slot.refused_at = (room < hold.tokens).then_some(now);
             fits &= reserved.saturating_add(hold.tokens) <= room;

@@ -4,7 +4,7 @@
 //!   are already billed.
 //! - A refusal stamps every window without room, and names the one that ends last.
 //! - An admitted charge clears every stamp in the record.
-//! - A slot never goes back to an earlier window, even for a node with a slow clock.
+//! - A record never goes back to an earlier window, even for a node with a slow clock.
 //!
 //! Sums stop at 2^64 − 1, where every capped window refuses. The caller charges company and seat, and requires both to admit.
 //!
@@ -147,7 +147,7 @@ pub fn charge(
     tokens: u64,
     now: Timestamp,
 ) -> (Option<BudgetRecord>, ChargeResult) {
-    one(record, TokenCharge::Judged { tokens, windows, ceilings, now })
+    apply_one(record, TokenCharge::Judged { tokens, windows, ceilings, now })
 }
 
 /// Several charges in one write, judged in order. Returns the record to write, if any, and an answer for each. The result
@@ -157,7 +157,7 @@ pub fn charge_all<'a>(
     charges: impl IntoIterator<Item: Borrow<TokenCharge<'a>>>,
 ) -> (Option<BudgetRecord>, Vec<ChargeResult>) {
     let mut tally = RecordTally { record: record.cloned(), changed: false };
-    let answers = charges.into_iter().map(|charge| tally.take(charge.borrow())).collect();
+    let answers = charges.into_iter().map(|charge| tally.apply(charge.borrow())).collect();
     (tally.into_written(), answers)
 }
 
@@ -172,47 +172,49 @@ pub fn refuse(
 ) -> (Option<BudgetRecord>, Option<CeilingRefusal>) {
     // Without a record there is no spend, and a ceiling is never 0.
     let Some(record) = record else { return (None, None) };
-    let full = ByPeriod::from_fn(|period| {
-        let spent = view(Some(record), windows, period).spent;
+    let exceeded = ByPeriod::from_fn(|period| {
+        let spent = window_usage(Some(record), windows, period).spent;
         ceilings.of(period).filter(|limit| spent >= limit.get())
     });
-    let Some(refusal) = named(record, windows, &full) else { return (None, None) };
+    let Some(refusal) = refusal_to_report(record, windows, &exceeded) else { return (None, None) };
     let mut stamped = record.clone();
-    stamp(&mut stamped, &full, now);
-    ((stamped != *record).then_some(stamped), Some(refusal))
+    stamp_refusal(&mut stamped, &exceeded, now);
+    let to_write = if stamped == *record { None } else { Some(stamped) };
+    (to_write, Some(refusal))
 }
 
 /// The counters of a record, without its reservations. [`reserve::used`](crate::reserve::used) has those too.
 pub fn used(record: Option<&BudgetRecord>, windows: &Windows) -> Usage {
-    ByPeriod::from_fn(|period| view(record, windows, period))
+    ByPeriod::from_fn(|period| window_usage(record, windows, period))
 }
 
-fn one(record: Option<&BudgetRecord>, charge: TokenCharge<'_>) -> (Option<BudgetRecord>, ChargeResult) {
+fn apply_one(record: Option<&BudgetRecord>, charge: TokenCharge<'_>) -> (Option<BudgetRecord>, ChargeResult) {
     let mut tally = RecordTally { record: record.cloned(), changed: false };
-    let charged = tally.take(&charge);
+    let charged = tally.apply(&charge);
     (tally.into_written(), charged)
 }
 
 /// A record during a series of charges.
 pub(crate) struct RecordTally {
     pub(crate) record: Option<BudgetRecord>,
+    /// Whether the record has to be written.
     pub(crate) changed: bool,
 }
 
 impl RecordTally {
-    pub(crate) fn take(&mut self, charge: &TokenCharge<'_>) -> ChargeResult {
+    pub(crate) fn apply(&mut self, charge: &TokenCharge<'_>) -> ChargeResult {
         match *charge {
             TokenCharge::Judged { tokens, windows, ceilings, now } => {
                 let verdict = if tokens == 0 {
                     ChargeVerdict::Admitted
                 } else {
-                    judge(self.rolled(windows), windows, ceilings, tokens, now)
+                    judge(self.advance_to(windows), windows, ceilings, tokens, now)
                 };
                 ChargeResult { verdict, usage: used(self.record.as_ref(), windows) }
             }
             TokenCharge::Post { tokens, windows } => {
                 if tokens > 0 {
-                    count(self.rolled(windows), tokens);
+                    add_tokens(self.advance_to(windows), tokens);
                 }
                 ChargeResult { verdict: ChargeVerdict::Unjudged, usage: used(self.record.as_ref(), windows) }
             }
@@ -228,15 +230,15 @@ impl RecordTally {
         }
     }
 
-    /// The record with every slot moved to its current window. Every charge begins with this.
-    pub(crate) fn rolled(&mut self, windows: &Windows) -> &mut BudgetRecord {
+    /// Moves the record on to `windows`, or creates it, and marks it as changed. Every charge begins with this.
+    pub(crate) fn advance_to(&mut self, windows: &Windows) -> &mut BudgetRecord {
         self.changed = true;
         let record = self.record.get_or_insert_with(|| BudgetRecord {
             slots: ByPeriod::from_fn(|period| WindowSpend::none(windows[period].label)),
             batches: CountedBatches::default(),
             newer: Map::new(),
         });
-        record.slots = ByPeriod::from_fn(|period| current(&record.slots[period], &windows[period]));
+        record.slots = ByPeriod::from_fn(|period| spend_in(&record.slots[period], &windows[period]));
         record
     }
 
@@ -245,6 +247,7 @@ impl RecordTally {
     }
 }
 
+/// Counts `tokens`, and admits or refuses them by the spend before.
 fn judge(
     record: &mut BudgetRecord,
     windows: &Windows,
@@ -252,13 +255,13 @@ fn judge(
     tokens: u64,
     now: Timestamp,
 ) -> ChargeVerdict {
-    let full = ByPeriod::from_fn(|period| {
+    let exceeded = ByPeriod::from_fn(|period| {
         let total = record.slots[period].spent.checked_add(tokens);
         ceilings.of(period).filter(|limit| total.is_none_or(|total| total > limit.get()))
     });
-    count(record, tokens);
-    stamp(record, &full, now);
-    if let Some(refusal) = named(record, windows, &full) {
+    add_tokens(record, tokens);
+    stamp_refusal(record, &exceeded, now);
+    if let Some(refusal) = refusal_to_report(record, windows, &exceeded) {
         return ChargeVerdict::Refused(refusal);
     }
     for period in Period::ALL {
@@ -267,41 +270,49 @@ fn judge(
     ChargeVerdict::Admitted
 }
 
-pub(crate) fn count(record: &mut BudgetRecord, tokens: u64) {
+pub(crate) fn add_tokens(record: &mut BudgetRecord, tokens: u64) {
     for period in Period::ALL {
         let slot = &mut record.slots[period];
         slot.spent = slot.spent.saturating_add(tokens);
     }
 }
 
-/// Stamps every window in `full`. Of two refusals, the later time stays.
-fn stamp(record: &mut BudgetRecord, full: &ByPeriod<Option<NonZeroU64>>, now: Timestamp) {
+/// Stamps every window that has a ceiling in `exceeded`. Of two refusals, the later time stays.
+fn stamp_refusal(record: &mut BudgetRecord, exceeded: &ByPeriod<Option<NonZeroU64>>, now: Timestamp) {
     for period in Period::ALL {
-        if full[period].is_some() {
+        if exceeded[period].is_some() {
             let slot = &mut record.slots[period];
             slot.refused_at = slot.refused_at.max(Some(now));
         }
     }
 }
 
-/// The refusal to report, among the windows in `full`.
-fn named(record: &BudgetRecord, windows: &Windows, full: &ByPeriod<Option<NonZeroU64>>) -> Option<CeilingRefusal> {
+/// The refusal to report, among the windows that have a ceiling in `exceeded`.
+fn refusal_to_report(
+    record: &BudgetRecord,
+    windows: &Windows,
+    exceeded: &ByPeriod<Option<NonZeroU64>>,
+) -> Option<CeilingRefusal> {
     let refusal = |period: Period| {
-        let used = view(Some(record), windows, period);
-        full[period].map(|limit| CeilingRefusal { window: used.window, used: used.spent, limit })
+        let used = window_usage(Some(record), windows, period);
+        exceeded[period].map(|limit| CeilingRefusal { window: used.window, used: used.spent, limit })
     };
     let end = |refusal: &CeilingRefusal| (refusal.window.end, refusal.window.label.period());
     Period::ALL.into_iter().filter_map(refusal).max_by_key(end)
 }
 
-/// The slot as the caller's window sees it: unchanged, or empty if the slot is of an earlier window.
-pub(crate) fn current(slot: &WindowSpend, window: &Window) -> WindowSpend {
+/// The stored spend as the caller's window sees it: unchanged, or empty if it belongs to an earlier window.
+pub(crate) fn spend_in(slot: &WindowSpend, window: &Window) -> WindowSpend {
     if slot.label < window.label { WindowSpend::none(window.label) } else { *slot }
 }
 
-fn view(record: Option<&BudgetRecord>, windows: &Windows, period: Period) -> WindowUsage {
+fn window_usage(record: Option<&BudgetRecord>, windows: &Windows, period: Period) -> WindowUsage {
     let asked = windows[period];
-    let slot = record.map_or_else(|| WindowSpend::none(asked.label), |record| current(&record.slots[period], &asked));
+    let slot = match record {
+        Some(record) => spend_in(&record.slots[period], &asked),
+        None => WindowSpend::none(asked.label),
+    };
+    // A node whose clock is ahead may have moved the record to a later window.
     let window = if slot.label == asked.label { asked } else { windows.zone().window(slot.label) };
     WindowUsage { window, spent: slot.spent, reserved: 0, refused_at: slot.refused_at }
 }

@@ -19,8 +19,8 @@ fn item(tokens: u64, month: u64) -> PendingCharge {
     PendingCharge { tokens, windows: windows(NOON), check: Some((ceilings, instant(NOON))) }
 }
 
-fn batch(sender: u64, number: u64, since: u64, items: &[PendingCharge]) -> ChargeBatch {
-    ChargeBatch { sender, number, since, items: items.to_vec() }
+fn batch(sender: u64, number: u64, since: u64, charges: &[PendingCharge]) -> ChargeBatch {
+    ChargeBatch { sender, number, since, charges: charges.to_vec() }
 }
 
 /// A record and its revision, written by [`count`].
@@ -52,7 +52,7 @@ impl Stored {
 
 fn verdicts(reply: &BatchReply, batch: &ChargeBatch) -> Vec<bool> {
     let BatchReply::Counted { before, .. } = reply else { panic!("{reply:?}") };
-    judge(*before, &batch.items).iter().map(|charged| charged.verdict == ChargeVerdict::Admitted).collect()
+    judge(*before, &batch.charges).iter().map(|charged| charged.verdict == ChargeVerdict::Admitted).collect()
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn record_names_a_bounded_number_of_batches() {
         stored.write(&senders.iter().collect::<Vec<_>>());
     }
     let batches = &stored.record.as_ref().unwrap().batches;
-    assert_eq!((batches.last.len(), batches.forgotten, stored.month()), (NAMED_MAX, 1, 3000));
+    assert_eq!((batches.last.len(), batches.forgotten, stored.month()), (KEPT_BATCHES_MAX, 1, 3000));
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn refusal_in_a_batch_counts_nothing() {
 fn message_with_a_label_of_another_period_is_refused() {
     let sent = serde_json::to_string(&batch(1, 1, 0, &[item(5, 5)])).unwrap();
     let back: ChargeBatch = serde_json::from_str(&sent).unwrap();
-    assert_eq!(back.items[0].windows[Period::Month].label, windows(NOON)[Period::Month].label);
+    assert_eq!(back.charges[0].windows[Period::Month].label, windows(NOON)[Period::Month].label);
     let swapped = sent.replace("\"2026-W39\"", "\"2026-09-23\"");
     let error = serde_json::from_str::<ChargeBatch>(&swapped).unwrap_err().to_string();
     assert!(error.contains("2026-09-23 is no week"), "{error}");
@@ -159,8 +159,8 @@ proptest! {
         for (sender, chosen, wait, makes) in steps {
             if makes || copies.is_empty() {
                 numbers[sender] += 1;
-                let items = [item(1 + sender as u64, 50), item(2, 70)];
-                copies.push(batch(sender as u64, numbers[sender], stored.revision, &items));
+                let charges = [item(1 + sender as u64, 50), item(2, 70)];
+                copies.push(batch(sender as u64, numbers[sender], stored.revision, &charges));
             }
             second += wait;
             let now = instant("2026-09-23T00:00:00Z").saturating_add(jiff::SignedDuration::from_secs(second)).unwrap();
@@ -178,7 +178,7 @@ proptest! {
                 } else {
                     prop_assert_eq!(before.unwrap_or(0), sum);
                     counted.push((batch.clone(), before));
-                    sum += batch.items.iter().map(|item| item.tokens).sum::<u64>();
+                    sum += batch.charges.iter().map(|item| item.tokens).sum::<u64>();
                 }
             }
             prop_assert_eq!(stored.record.as_ref().map_or(0, |record| record.slots.month.spent), sum);
@@ -191,7 +191,7 @@ proptest! {
 fn batch_that_no_process_had_is_counted_whatever_was_forgotten() {
     let mut stored = Stored::default();
     stored.write(&[&batch(1, 1, 0, &[item(1, 9)])]);
-    let later = instant(NOON) + jiff::SignedDuration::from_secs(NAMED_S + 1);
+    let later = instant(NOON) + jiff::SignedDuration::from_secs(BATCH_RETENTION_SECS + 1);
     stored.write_at(&later.to_string(), &[&batch(2, 1, 1, &[item(1, 9)])]);
     assert_eq!(stored.write(&[&batch(3, 1, 0, &[item(1, 9)])]), [BatchReply::Forgotten]);
     let own = batch(3, 1, u64::MAX, &[item(1, 9)]);

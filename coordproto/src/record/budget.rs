@@ -105,13 +105,13 @@ impl WindowSpend {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CountedBatches {
-    /// The process that counts for the others; 0 while few processes charge.
+    /// The id of the writer, the process that writes for the others. It is 0 while few processes charge.
     #[serde(skip_serializing_if = "is_zero")]
     pub counter: u64,
     /// The last batch of each sender.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub last: Vec<CountedBatch>,
-    /// The record no longer names all batches that replaced a revision before this one.
+    /// A revision. A batch that was written over an earlier one may be missing from `last`.
     #[serde(skip_serializing_if = "is_zero")]
     pub forgotten: u64,
 }

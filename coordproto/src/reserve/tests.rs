@@ -41,9 +41,11 @@ impl Stored {
         self.1 += 1;
         (order.batch.sender, order.batch.number) = (1, self.1);
         let order = BudgetWrite::decode(&order.encode()).unwrap();
-        let (record, first) = count(self.0.as_ref(), self.1, at(0).1, &[(&order, true)]).unwrap();
+        let (record, first) =
+            count(self.0.as_ref(), self.1, at(0).1, &[WriteToCount { write: &order, was_sent: true }]).unwrap();
         self.0 = Some(BudgetRecord::decode(&record.unwrap().encode()).unwrap());
-        let (record, again) = count(self.0.as_ref(), self.1, at(0).1, &[(&order, true)]).unwrap();
+        let (record, again) =
+            count(self.0.as_ref(), self.1, at(0).1, &[WriteToCount { write: &order, was_sent: true }]).unwrap();
         assert!(record.is_none() && matches!(again[0].reply, BatchReply::Counted { .. }));
         assert_eq!(order.find(self.0.as_ref().unwrap(), self.1).unwrap().unwrap().refused, first[0].refused);
         BudgetWriteReply::decode(&again[0].encode()).unwrap().refused
@@ -119,7 +121,7 @@ fn order_without_steps_keeps_the_holds() {
     let (mut stored, item) = (Stored::default(), PendingCharge { tokens: 5, windows: at(0).0, check: None });
     stored.write(&[take(60, 0)]);
     let plain = BudgetWrite::new(vec![item], Vec::new());
-    stored.0 = count(stored.0.as_ref(), 1, at(0).1, &[(&plain, false)]).unwrap().0;
+    stored.0 = count(stored.0.as_ref(), 1, at(0).1, &[WriteToCount { write: &plain, was_sent: false }]).unwrap().0;
     assert_eq!(stored.meter(0), [5, 5, 60]);
 }
 

@@ -10,19 +10,31 @@
 //! - Charges that wait for the same record share one write.
 //! - When the result is unknown, the round stops as in an outage: [`FailsClosed::fails_closed`].
 //!
-//! Uses [`coordproto::tally`] and [`crate::store`]. Tests: `tests/src/cases/budgets.rs` and in this directory.
+//! # The path of a charge
+//! 1. [`Budgets::charge`] makes one `PendingCharge` for the company ("org" in names), and one for the seat.
+//! 2. `outliving.rs` runs the two in a detached task, so that a caller that leaves cannot separate them.
+//! 3. `charge_queue.rs` puts the charges that wait for the same record into one `BudgetWrite`.
+//! 4. The queue writes a seat's record itself. The company's goes to `shared_writer.rs`, where one process writes for the fleet.
+//! 5. The process that writes calls `coordproto::reserve::count`. That adds the tokens to the record, which is then stored.
+//! 6. The process that charged calls `BudgetWrite::judge`. That admits or refuses each charge by the spend before it.
+//!
+//! Reservations take the same path from step 3. A program's own budget uses the same code with other keys: see `scope_key.rs`.
+//!
+//! Uses [`coordproto::tally`] and [`crate::store`]. Tests: `tests/src/cases/budgets.rs` and `budgets/tests.rs`.
 
-mod company;
-mod counter;
+mod charge_queue;
 mod meters;
+mod outcome;
 mod outliving;
-mod place;
+mod record;
 mod reservations;
 mod restamp;
 mod room;
+mod scope_key;
+mod shared_writer;
 
-use std::fmt;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use coordproto::answer::{BadArgument, Error, Unknown};
 use coordproto::batch::PendingCharge;
@@ -30,33 +42,37 @@ use coordproto::record::budget::BudgetScope;
 use coordproto::record::charge::{ChargeReceipt, Spent};
 use coordproto::reserve;
 use coordproto::slot::BUDGETS;
-use coordproto::tally::{CeilingRefusal, Ceilings, ChargeResult, ChargeVerdict, Usage};
+use coordproto::tally::{Ceilings, ChargeResult, ChargeVerdict, Usage};
 use coordproto::window::Windows;
 use futures_util::future::try_join;
 use jiff::Timestamp;
 
+use self::charge_queue::{ChargeQueue, RecordChange};
+pub use self::outcome::{ChargeDecision, ChargeError, ChargeOutcome, FailsClosed, Refused, Round, ScopeUsage};
 pub use self::outliving::SETTLE_WITHIN;
 pub(crate) use self::outliving::outliving;
-pub(crate) use self::place::ProgramBudget;
-use self::place::ScopeKey;
 pub use self::reservations::{NoRoom, Reservation, Shortage, Terms};
-use crate::metrics::answers::{OperationEnd, OperationError};
+pub(crate) use self::scope_key::ProgramBudget;
+use self::scope_key::ScopeKey;
+use self::shared_writer::COUNTED_WITHOUT_VERDICT;
 use crate::slots::BucketSettings;
-use crate::slots::budgets::counter::{ChargeQueue, RecordChange};
 use crate::store::{OpenError, SlotBucket, Store, operation};
+
+/// How long a charge waits for its result: longer than the election of a new leader.
+const CHARGE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The budgets of a company. Clones share one queue of charges.
 pub struct Budgets<S: Store> {
     slot: SlotBucket<S::Bucket>,
     /// Set once the bucket is open.
-    counter: Arc<OnceLock<Arc<ChargeQueue<S::Bucket>>>>,
-    /// `None` for the company's.
+    queue: Arc<OnceLock<Arc<ChargeQueue<S::Bucket>>>>,
+    /// `None` for the company's budgets.
     program: Option<Arc<ProgramBudget>>,
 }
 
 impl<S: Store> Clone for Budgets<S> {
     fn clone(&self) -> Self {
-        Budgets { slot: self.slot.clone(), counter: self.counter.clone(), program: self.program.clone() }
+        Budgets { slot: self.slot.clone(), queue: self.queue.clone(), program: self.program.clone() }
     }
 }
 
@@ -69,132 +85,10 @@ pub struct Caps {
     pub seat: Ceilings,
 }
 
-/// The counters of the company and of a seat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScopeUsage {
-    /// The company's.
-    pub org: Usage,
-    /// The seat's.
-    pub seat: Usage,
-}
-
-/// The result of a charge. Both scopes count its tokens, also when it was refused.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "the charge may have been refused"]
-pub struct ChargeOutcome {
-    /// Whether both scopes had room.
-    pub gate: ChargeDecision,
-    /// The counters after the charge.
-    pub counters: ScopeUsage,
-}
-
-/// The decision of both scopes together.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ChargeDecision {
-    /// Every capped window of both scopes had room.
-    Admitted,
-    /// At least one window had no room.
-    Refused(Refused),
-}
-
-/// The scope that refused a charge, and the reason.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refused {
-    /// The scope whose window had no room.
-    pub scope: BudgetScope,
-    /// The window, its spend and its ceiling. If several windows are full, this is the one that ends last. On a tie the
-    /// longer window wins, and then the company's.
-    pub refusal: CeilingRefusal,
-}
-
-impl fmt::Display for Refused {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let CeilingRefusal { window, used, limit } = &self.refusal;
-        if let BudgetScope::Seat(handle) = &self.scope {
-            write!(f, "{handle}: ")?;
-        }
-        write!(f, "{used} of {limit} tokens a {} are spent until {:.0}", window.label.period(), window.end)
-    }
-}
-
-impl std::error::Error for Refused {}
-
-/// Why the result of a charge is unknown. No variant is a refusal.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ChargeError {
-    /// An invalid argument. Nothing was sent.
-    #[error(transparent)]
-    BadArgument(#[from] BadArgument),
-    /// The company's write has no trustworthy reply, and the seat's write was not sent. The error says whether the
-    /// company's write may still be applied. If it is known to count, and only its verdict is unknown, the seat is charged too.
-    #[error(transparent)]
-    Unknown(#[from] Unknown),
-    /// The company counted the charge. The seat did not, or its write is unknown. Retry only the seat's part.
-    #[error("{tokens} tokens are counted on the company and missing on seat {seat}: {unknown}")]
-    SeatUncounted {
-        /// The seat's handle.
-        seat: Box<str>,
-        /// The tokens missing from the seat's record.
-        tokens: u64,
-        /// The company's counters after the charge.
-        org: Box<Usage>,
-        /// Why the seat's write failed, and whether it may still be applied.
-        unknown: Unknown,
-    },
-}
-
-impl OperationError for ChargeError {
-    fn answer(&self) -> Option<OperationEnd> {
-        match self {
-            ChargeError::BadArgument(_) => None,
-            ChargeError::Unknown(unknown) | ChargeError::SeatUncounted { unknown, .. } => unknown.answer(),
-        }
-    }
-}
-
-impl From<Error> for ChargeError {
-    fn from(error: Error) -> ChargeError {
-        match error {
-            Error::BadArgument(error) => error.into(),
-            Error::Unknown(unknown) => unknown.into(),
-        }
-    }
-}
-
-/// What a round does after its charge.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use = "the round may have to stop"]
-pub enum Round {
-    /// The round continues. These are the counters.
-    GoesOn(Box<ScopeUsage>),
-    /// The round stops, and the agent gets the message that the budget is spent.
-    OutOfBudget(Refused),
-    /// The round stops as in an outage. The agent gets no message about a budget.
-    Outage(ChargeError),
-}
-
-/// What a round does when its charge is unknown.
-pub trait FailsClosed {
-    /// Stops the round when the charge is unknown, and logs it. Every token costs money, so an unreachable counter must not
-    /// lift the ceilings.
-    ///
-    /// # Errors
-    /// Passes an invalid argument on.
-    fn fails_closed(self) -> Result<Round, BadArgument>;
-}
-
-impl FailsClosed for Result<ChargeOutcome, ChargeError> {
-    fn fails_closed(self) -> Result<Round, BadArgument> {
-        match self {
-            Ok(ChargeOutcome { gate: ChargeDecision::Admitted, counters }) => Ok(Round::GoesOn(Box::new(counters))),
-            Ok(ChargeOutcome { gate: ChargeDecision::Refused(refused), .. }) => Ok(Round::OutOfBudget(refused)),
-            Err(ChargeError::BadArgument(error)) => Err(error),
-            Err(error) => {
-                tracing::warn!(%error, "budget_charge_unanswered");
-                Ok(Round::Outage(error))
-            }
-        }
-    }
+/// The results of one charge on its two scopes.
+struct ScopeResults {
+    org: ChargeResult,
+    seat: ChargeResult,
 }
 
 impl<S: Store> Budgets<S> {
@@ -209,7 +103,7 @@ impl<S: Store> Budgets<S> {
 
     /// The company's budgets.
     pub(crate) fn on(slot: SlotBucket<S::Bucket>) -> Budgets<S> {
-        Budgets { slot, counter: Arc::default(), program: None }
+        Budgets { slot, queue: Arc::default(), program: None }
     }
 
     /// A program's own budget, in the same bucket.
@@ -217,9 +111,9 @@ impl<S: Store> Budgets<S> {
         Budgets { program: Some(Arc::new(program)), ..Budgets::on(slot) }
     }
 
-    async fn counter(&self) -> Result<&Arc<ChargeQueue<S::Bucket>>, Unknown> {
+    async fn queue(&self) -> Result<&Arc<ChargeQueue<S::Bucket>>, Unknown> {
         let bucket = self.slot.bucket().await?;
-        Ok(self.counter.get_or_init(|| Arc::new(ChargeQueue::new(bucket.clone(), self.org().key))))
+        Ok(self.queue.get_or_init(|| Arc::new(ChargeQueue::new(bucket.clone(), self.org().key))))
     }
 
     fn org(&self) -> ScopeKey {
@@ -232,13 +126,10 @@ impl<S: Store> Budgets<S> {
 
     /// Refuses a handle that no record can have.
     pub(crate) fn check_seat(&self, handle: Option<&str>) -> Result<(), BadArgument> {
-        handle.map_or(Ok(()), |handle| self.seat(handle).map(drop))
-    }
-
-    /// The company, and the seat if there is one.
-    fn places(&self, seat: Option<&str>) -> Result<Vec<ScopeKey>, BadArgument> {
-        let seat = seat.map(|seat| self.seat(seat)).transpose()?;
-        Ok([self.org()].into_iter().chain(seat).collect())
+        if let Some(handle) = handle {
+            self.seat(handle)?;
+        }
+        Ok(())
     }
 
     /// Like [`Budgets::open`], but every charge gets its own write. Benchmarks compare the two.
@@ -248,15 +139,15 @@ impl<S: Store> Budgets<S> {
     #[doc(hidden)]
     pub async fn open_uncombined(store: &S, settings: &BucketSettings) -> Result<Budgets<S>, OpenError> {
         let slot = settings.open_slot(store, &BUDGETS).await?;
-        let counter = Arc::new(ChargeQueue::uncombined(slot.open().await?.clone(), 1));
-        Ok(Budgets { counter: Arc::new(OnceLock::from(counter)), ..Budgets::on(slot) })
+        let queue = Arc::new(ChargeQueue::local(slot.open().await?.clone(), 1));
+        Ok(Budgets { queue: Arc::new(OnceLock::from(queue)), ..Budgets::on(slot) })
     }
 
     /// Charges a seat and the company in the given windows. `now` is the caller's clock. A charge of 0 tokens writes
     /// nothing.
     ///
-    /// If the caller drops the future, both scopes are charged, or neither. The log has the exception: a failed write of
-    /// the seat.
+    /// If the caller drops the future, both scopes are charged, or neither. Only a failed write of the seat breaks that
+    /// rule, and it is logged.
     ///
     /// # Errors
     /// An invalid handle, before anything is sent; unknown; or a seat that lacks tokens that the company counted.
@@ -327,9 +218,9 @@ impl<S: Store> Budgets<S> {
     pub async fn post_charge(&self, seat: &str, tokens: u64, windows: &Windows) -> Result<ScopeUsage, ChargeError> {
         operation::write(&self.slot, async {
             let seat = self.seat(seat)?;
-            let share = || PendingCharge { tokens, windows: windows.clone(), check: None };
-            let (org, own) = self.both("post charge", &seat, share(), share()).await?;
-            Ok(ScopeUsage { org: org.usage, seat: own.usage })
+            let charge = || PendingCharge { tokens, windows: windows.clone(), check: None };
+            let results = self.count_on_both("post charge", &seat, charge(), charge()).await?;
+            Ok(ScopeUsage { org: results.org.usage, seat: results.seat.usage })
         })
         .await
     }
@@ -364,27 +255,15 @@ impl<S: Store> Budgets<S> {
     ) -> Result<Option<Refused>, Error> {
         operation::write(&self.slot, async {
             let seat = self.seat(seat)?;
-            let stamp = async |place: &ScopeKey, ceilings: Ceilings| {
-                let refusal = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
-                let counter = self.counter().await?.clone();
-                let at = place.key.clone();
-                let stamped = self.for_caller(|caller| async move {
-                    counter.count(&at, RecordChange::Charge(refusal), Some(caller)).await
-                });
-                let stamped = stamped.await.unwrap_or_else(|cause| Err(place.in_doubt("refuse", cause)));
-                let ChargeVerdict::Refused(refusal) = stamped.map_err(|unknown| place.told("refuse", unknown))?.verdict
-                else {
-                    return Ok::<_, Unknown>(None);
-                };
-                Ok(Some(Refused { scope: place.scope.clone(), refusal }))
+            let Some(by_org) = self.stamp_refusal(&self.org(), windows, caps.org, now).await? else {
+                return Ok(self.stamp_refusal(&seat, windows, caps.seat, now).await?);
             };
-            let Some(company) = stamp(&self.org(), caps.org).await? else {
-                return Ok(stamp(&seat, caps.seat).await?);
-            };
-            // A refusal names the window that ends last, of both scopes.
+            // A refusal names the window that ends last, of both scopes. So the seat's record is read too.
             let usage = self.read("refuse", &seat, windows, now).await?;
-            let own = reserve::spent_window(&usage, &caps.seat).map(|refusal| Refused { scope: seat.scope, refusal });
-            Ok(own.into_iter().chain([company]).reduce(later))
+            Ok(Some(match reserve::spent_window(&usage, &caps.seat) {
+                Some(refusal) => ends_later(Refused { scope: seat.scope, refusal }, by_org),
+                None => by_org,
+            }))
         })
         .no_if(Option::is_some)
         .await
@@ -393,10 +272,11 @@ impl<S: Store> Budgets<S> {
     /// Whether this process now counts the company's charges for other nodes too.
     #[doc(hidden)]
     pub fn counts_for_others(&self) -> bool {
-        let company = self.counter.get().and_then(|counter| counter.company.as_ref());
-        company.is_some_and(|(_, company)| company.counts_for_others())
+        let Some(queue) = self.queue.get() else { return false };
+        queue.shared_writer.as_ref().is_some_and(|writer| writer.writes_for_others())
     }
 
+    /// Charges the company and a seat, and combines their verdicts.
     async fn judge_both(
         &self,
         seat: &str,
@@ -406,14 +286,16 @@ impl<S: Store> Budgets<S> {
         now: Timestamp,
     ) -> Result<ChargeOutcome, ChargeError> {
         let seat = self.seat(seat)?;
-        let share = |ceilings| PendingCharge { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
-        let (org, own) = self.both("charge", &seat, share(caps.org), share(caps.seat)).await?;
-        let refused = [(BudgetScope::Org, org), (seat.scope, own)].into_iter().filter_map(|(scope, charged)| {
-            let ChargeVerdict::Refused(refusal) = charged.verdict else { return None };
-            Some(Refused { scope, refusal })
-        });
-        let gate = refused.reduce(later).map_or(ChargeDecision::Admitted, ChargeDecision::Refused);
-        Ok(ChargeOutcome { gate, counters: ScopeUsage { org: org.usage, seat: own.usage } })
+        let charge = |ceilings| PendingCharge { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+        let results = self.count_on_both("charge", &seat, charge(caps.org), charge(caps.seat)).await?;
+        let by_org = refused_by(BudgetScope::Org, results.org.verdict);
+        let by_seat = refused_by(seat.scope, results.seat.verdict);
+        let gate = match (by_org, by_seat) {
+            (None, None) => ChargeDecision::Admitted,
+            (Some(refused), None) | (None, Some(refused)) => ChargeDecision::Refused(refused),
+            (Some(by_org), Some(by_seat)) => ChargeDecision::Refused(ends_later(by_org, by_seat)),
+        };
+        Ok(ChargeOutcome { gate, counters: ScopeUsage { org: results.org.usage, seat: results.seat.usage } })
     }
 
     async fn judge_org(
@@ -423,90 +305,132 @@ impl<S: Store> Budgets<S> {
         ceilings: Ceilings,
         now: Timestamp,
     ) -> Result<(ChargeDecision, Usage), Unknown> {
-        let share = PendingCharge { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
-        let ChargeResult { verdict, usage } = self.one("charge", self.org(), share).await?;
-        let ChargeVerdict::Refused(refusal) = verdict else { return Ok((ChargeDecision::Admitted, usage)) };
-        Ok((ChargeDecision::Refused(Refused { scope: BudgetScope::Org, refusal }), usage))
+        let charge = PendingCharge { tokens, windows: windows.clone(), check: Some((ceilings, now)) };
+        let ChargeResult { verdict, usage } = self.count_on_one("charge", self.org(), charge).await?;
+        let gate = match refused_by(BudgetScope::Org, verdict) {
+            Some(refused) => ChargeDecision::Refused(refused),
+            None => ChargeDecision::Admitted,
+        };
+        Ok((gate, usage))
+    }
+
+    async fn post_one(&self, scope_key: ScopeKey, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
+        let charge = PendingCharge { tokens, windows: windows.clone(), check: None };
+        Ok(self.count_on_one("post charge", scope_key, charge).await?.usage)
     }
 
     /// Counts a charge on the company and then on the seat.
-    async fn both(
+    async fn count_on_both(
         &self,
         op: &'static str,
         seat: &ScopeKey,
-        org_share: PendingCharge,
-        seat_share: PendingCharge,
-    ) -> Result<(ChargeResult, ChargeResult), ChargeError> {
+        org_charge: PendingCharge,
+        seat_charge: PendingCharge,
+    ) -> Result<ScopeResults, ChargeError> {
         let org = self.org();
-        if seat_share.tokens == 0 {
-            let nothing = try_join(self.nothing(op, &org, &org_share), self.nothing(op, seat, &seat_share));
-            return Ok(nothing.await?);
+        if seat_charge.tokens == 0 {
+            let reads = try_join(self.judge_zero(op, &org, &org_charge), self.judge_zero(op, seat, &seat_charge));
+            let (org, seat) = reads.await?;
+            return Ok(ScopeResults { org, seat });
         }
-        let counter = self.counter().await?.clone();
+        let queue = self.queue().await?.clone();
         let seat = seat.clone();
-        let counted = self.for_caller(|caller| async move {
-            let company = counter.count(&org.key, RecordChange::Charge(org_share), Some(caller)).await;
-            let company = match company {
-                Err(unknown) if unknown.op != company::JUDGE_COUNTED => return Err(org.told(op, unknown).into()),
-                counted => counted.map_err(|unknown| org.told(op, unknown)),
+        let counted = self.run_detached(|caller| async move {
+            let org_result = match queue.count(&org.key, RecordChange::Charge(org_charge), Some(caller)).await {
+                Ok(result) => Ok(result),
+                // The company has counted the tokens, so the seat must count them too. The error is returned after that.
+                Err(unknown) if unknown.op == COUNTED_WITHOUT_VERDICT => Err(org.name_error(op, unknown)),
+                Err(unknown) => return Err(org.name_error(op, unknown).into()),
             };
-            let tokens = seat_share.tokens;
-            match counter.count(&seat.key, RecordChange::Charge(seat_share), None).await {
-                Ok(own) => Ok((company?, own)),
+            let tokens = seat_charge.tokens;
+            // Without the caller's token: from here on, the charge counts even if the caller has left.
+            match queue.count(&seat.key, RecordChange::Charge(seat_charge), None).await {
+                Ok(seat_result) => Ok(ScopeResults { org: org_result?, seat: seat_result }),
                 Err(unknown) => {
-                    let unknown = seat.told(op, unknown);
+                    let unknown = seat.name_error(op, unknown);
                     // Log it here: the caller may have dropped the future.
                     tracing::error!(scope = %seat, tokens, %unknown, "coord_kv_budget_spend_uncounted");
-                    let company = company?;
+                    let org_usage = org_result?.usage;
                     let BudgetScope::Seat(seat) = seat.scope else { unreachable!("it is a seat's") };
-                    Err(ChargeError::SeatUncounted { seat, tokens, org: Box::new(company.usage), unknown })
+                    Err(ChargeError::SeatUncounted { seat, tokens, org: Box::new(org_usage), unknown })
                 }
             }
         });
         counted.await.unwrap_or_else(|cause| Err(self.org().in_doubt(op, cause).into()))
     }
 
-    async fn post_one(&self, place: ScopeKey, tokens: u64, windows: &Windows) -> Result<Usage, Unknown> {
-        let share = PendingCharge { tokens, windows: windows.clone(), check: None };
-        Ok(self.one("post charge", place, share).await?.usage)
-    }
-
     /// Counts a charge on one scope.
-    async fn one(&self, op: &'static str, place: ScopeKey, share: PendingCharge) -> Result<ChargeResult, Unknown> {
-        if share.tokens == 0 {
-            return self.nothing(op, &place, &share).await;
-        }
-        let counter = self.counter().await?.clone();
-        let at = place.key.clone();
-        let counted = self
-            .for_caller(|caller| async move { counter.count(&at, RecordChange::Charge(share), Some(caller)).await });
-        let counted = counted.await.unwrap_or_else(|cause| Err(place.in_doubt(op, cause)));
-        counted.map_err(|unknown| place.told(op, unknown))
-    }
-
-    /// The result of a charge of 0 tokens. For a turn it is no charge. A program asks with it whether to go on.
-    async fn nothing(
+    async fn count_on_one(
         &self,
         op: &'static str,
-        place: &ScopeKey,
-        share: &PendingCharge,
+        scope_key: ScopeKey,
+        charge: PendingCharge,
     ) -> Result<ChargeResult, Unknown> {
-        let Some((ceilings, now)) = share.check else {
-            let usage = self.read(op, place, &share.windows, self.time_in(&share.windows)).await?;
+        if charge.tokens == 0 {
+            return self.judge_zero(op, &scope_key, &charge).await;
+        }
+        let queue = self.queue().await?.clone();
+        let key = scope_key.key.clone();
+        let counted = self
+            .run_detached(|caller| async move { queue.count(&key, RecordChange::Charge(charge), Some(caller)).await });
+        let counted = counted.await.unwrap_or_else(|cause| Err(scope_key.in_doubt(op, cause)));
+        counted.map_err(|unknown| scope_key.name_error(op, unknown))
+    }
+
+    /// Records a refusal in each window of one scope that has no room. Returns `None` if all have room.
+    async fn stamp_refusal(
+        &self,
+        scope_key: &ScopeKey,
+        windows: &Windows,
+        ceilings: Ceilings,
+        now: Timestamp,
+    ) -> Result<Option<Refused>, Unknown> {
+        // In the queue, 0 tokens with ceilings mean a refusal.
+        let refusal = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
+        let queue = self.queue().await?.clone();
+        let key = scope_key.key.clone();
+        let stamped = self
+            .run_detached(|caller| async move { queue.count(&key, RecordChange::Charge(refusal), Some(caller)).await });
+        let stamped = stamped.await.unwrap_or_else(|cause| Err(scope_key.in_doubt("refuse", cause)));
+        let result = stamped.map_err(|unknown| scope_key.name_error("refuse", unknown))?;
+        let ChargeVerdict::Refused(refusal) = result.verdict else { return Ok(None) };
+        Ok(Some(Refused { scope: scope_key.scope.clone(), refusal }))
+    }
+
+    /// Answers a charge of 0 tokens with a read. The queue would take such a charge for a refusal to record.
+    async fn judge_zero(
+        &self,
+        op: &'static str,
+        scope_key: &ScopeKey,
+        charge: &PendingCharge,
+    ) -> Result<ChargeResult, Unknown> {
+        let Some((ceilings, now)) = charge.check else {
+            let usage = self.read(op, scope_key, &charge.windows, self.time_in(&charge.windows)).await?;
             return Ok(ChargeResult { verdict: ChargeVerdict::Unjudged, usage });
         };
-        let usage = self.read(op, place, &share.windows, now).await?;
-        let refusal = reserve::spent_window(&usage, &ceilings).filter(|_| self.program.is_some());
-        Ok(ChargeResult { verdict: refusal.map_or(ChargeVerdict::Admitted, ChargeVerdict::Refused), usage })
+        let usage = self.read(op, scope_key, &charge.windows, now).await?;
+        // A program charges 0 tokens to ask whether it may go on. For a turn, they are no charge, and are always admitted.
+        let verdict = match reserve::spent_window(&usage, &ceilings) {
+            Some(refusal) if self.program.is_some() => ChargeVerdict::Refused(refusal),
+            _ => ChargeVerdict::Admitted,
+        };
+        Ok(ChargeResult { verdict, usage })
+    }
+}
+
+fn refused_by(scope: BudgetScope, verdict: ChargeVerdict) -> Option<Refused> {
+    match verdict {
+        ChargeVerdict::Refused(refusal) => Some(Refused { scope, refusal }),
+        ChargeVerdict::Admitted | ChargeVerdict::Unjudged => None,
     }
 }
 
 /// The refusal whose window ends later. On a tie the longer window wins, and then the company's.
-fn later(one: Refused, other: Refused) -> Refused {
-    let end = |refused: &Refused| {
+fn ends_later(one: Refused, other: Refused) -> Refused {
+    let rank = |refused: &Refused| {
         (refused.refusal.window.end, refused.refusal.window.label.period(), refused.scope == BudgetScope::Org)
     };
-    if end(&other) > end(&one) { other } else { one }
+    if rank(&other) > rank(&one) { other } else { one }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use coordproto::window::{Period, Windows};
 use futures_util::future::try_join;
 use jiff::Timestamp;
 
-use super::counter::record;
+use super::record::decode_record;
 use super::{Budgets, ScopeKey, ScopeUsage};
 use crate::store::listing::{LIST_WITHIN, paced};
 use crate::store::{Bucket, Store, operation};
@@ -27,7 +27,7 @@ impl<S: Store> Budgets<S> {
             let seat = self.seat(seat)?;
             let org = self.org();
             let now = self.time_in(windows);
-            let read = |place| self.read("used", place, windows, now);
+            let read = |scope_key| self.read("used", scope_key, windows, now);
             let (org, seat) = try_join(read(&org), read(&seat)).await?;
             Ok(ScopeUsage { org, seat })
         })
@@ -57,8 +57,11 @@ impl<S: Store> Budgets<S> {
     /// As [`Budgets::used`].
     pub async fn meter(&self, seat: Option<&str>, windows: &Windows, now: Timestamp) -> Result<Usage, Error> {
         operation::read(&self.slot, async {
-            let place = seat.map_or_else(|| Ok(self.org()), |seat| self.seat(seat))?;
-            Ok(self.read("used", &place, windows, now).await?)
+            let scope_key = match seat {
+                Some(seat) => self.seat(seat)?,
+                None => self.org(),
+            };
+            Ok(self.read("used", &scope_key, windows, now).await?)
         })
         .await
     }
@@ -71,7 +74,7 @@ impl<S: Store> Budgets<S> {
         operation::list(&self.slot, self.list(windows, now)).await
     }
 
-    /// The time by which reservations expire for a reader that names only its windows.
+    /// The current time for a caller that passes only its windows: this machine's clock, kept within their day.
     pub(super) fn time_in(&self, windows: &Windows) -> Timestamp {
         let day = windows[Period::Day];
         self.slot.env().wall().clamp(day.start, day.end)
@@ -80,13 +83,13 @@ impl<S: Store> Budgets<S> {
     pub(super) async fn read(
         &self,
         op: &'static str,
-        place: &ScopeKey,
+        scope_key: &ScopeKey,
         windows: &Windows,
         now: Timestamp,
     ) -> Result<Usage, Unknown> {
         let bucket = self.slot.bucket().await?;
-        let version = bucket.get(&place.key).await.map_err(|unknown| place.told(op, unknown))?;
-        place.usage(op, version.and_then(|version| version.value).as_ref(), windows, now)
+        let version = bucket.get(&scope_key.key).await.map_err(|unknown| scope_key.name_error(op, unknown))?;
+        scope_key.usage(op, version.and_then(|version| version.value).as_ref(), windows, now)
     }
 
     async fn list(&self, windows: &Windows, now: Timestamp) -> Result<Vec<(BudgetScope, Usage)>, Unknown> {
@@ -95,22 +98,22 @@ impl<S: Store> Budgets<S> {
         // The keys of programs' budgets have more segments.
         let listing = paced::list(bucket, &KeyFilter::one_segment(), bucket.env().now() + LIST_WITHIN).await;
         let listing = listing.map_err(|unknown| unknown.during(OP, bucket.name()))?;
-        let mut views = Vec::with_capacity(listing.entries.len());
+        let mut usages = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {
             // A fleet has tens of thousands of records. Renewals on this thread must not wait for all of them.
             tokio::task::coop::consume_budget().await;
             // Ignore keys that name no scope.
             let (Some(scope), Some(value)) = (BudgetScope::of(&key), version.value) else { continue };
-            let place = ScopeKey::of_company(scope, key);
-            let usage = place.usage(OP, Some(&value), windows, now)?;
-            views.push((place.scope, usage));
+            let scope_key = ScopeKey::of_company(scope, key);
+            let usage = scope_key.usage(OP, Some(&value), windows, now)?;
+            usages.push((scope_key.scope, usage));
         }
-        Ok(views)
+        Ok(usages)
     }
 }
 
 impl ScopeKey {
-    /// The counters in the stored `value` of this place.
+    /// The counters in the stored `value` of this scope.
     pub(super) fn usage(
         &self,
         op: &'static str,
@@ -118,7 +121,7 @@ impl ScopeKey {
         windows: &Windows,
         now: Timestamp,
     ) -> Result<Usage, Unknown> {
-        let usage = record(value).and_then(|record| reserve::used(record.as_ref(), windows, now));
+        let usage = decode_record(value).and_then(|record| reserve::used(record.as_ref(), windows, now));
         usage.map_err(|cause| self.undecodable(op, cause))
     }
 }

@@ -8,8 +8,8 @@ use std::time::Duration;
 use coordproto::answer::Cause;
 use tokio::sync::oneshot;
 
-use super::Budgets;
-use super::counter::{CHARGE_WITHIN, CallerToken};
+use super::charge_queue::CallerToken;
+use super::{Budgets, CHARGE_TIMEOUT};
 use crate::env::Env;
 use crate::failover;
 use crate::store::Store;
@@ -25,11 +25,14 @@ pub(crate) async fn outliving<T: Send + 'static>(
     env: &Env,
     work: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Cause> {
+    // A new task does not inherit how long its caller waits for a leader.
     let work = failover::wait_until(failover::until(), work);
-    let (reply, replied) = oneshot::channel();
+    let (result_sender, result) = oneshot::channel();
     // The tokens are spent, so the writes must finish without the caller.
-    env.detach(async move { drop(reply.send(work.await)) });
-    replied.await.map_err(|_| Cause::Disconnected)
+    env.detach(async move {
+        let _ = result_sender.send(work.await);
+    });
+    result.await.map_err(|_| Cause::Disconnected)
 }
 
 impl<S: Store> Budgets<S> {
@@ -37,19 +40,19 @@ impl<S: Store> Budgets<S> {
     ///
     /// A program cannot complete a call that reached only one record. So the writes of its budget go on through an outage, and
     /// only the caller's wait ends.
-    pub(super) async fn for_caller<T, F>(&self, work: impl FnOnce(CallerToken) -> F) -> Result<T, Cause>
+    pub(super) async fn run_detached<T, F>(&self, work: impl FnOnce(CallerToken) -> F) -> Result<T, Cause>
     where
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        let waits = Arc::new(());
-        let work = work(Arc::downgrade(&waits));
+        let caller_alive = Arc::new(());
+        let work = work(Arc::downgrade(&caller_alive));
         let env = self.slot.env();
         if self.program.is_none() {
             return outliving(env, work).await;
         }
         let work = failover::wait_until(Some(env.now() + SETTLE_WITHIN), work);
-        let waited = env.within(failover::deadline(env.now() + CHARGE_WITHIN), outliving(env, work)).await;
+        let waited = env.within(failover::deadline(env.now() + CHARGE_TIMEOUT), outliving(env, work)).await;
         waited.unwrap_or(Err(Cause::Timeout))
     }
 }

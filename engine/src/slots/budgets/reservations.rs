@@ -1,20 +1,20 @@
 //! Reserves tokens before a call, and settles the real count after it. Each costs the writes of one charge.
 //!
-//! Uses `counter`. `docs/internals/budgets.md` has the protocol. Tests: `tests/src/cases/reservations.rs`,
+//! Uses [`charge_queue`](super::charge_queue). `docs/internals/budgets.md` has the protocol. Tests: `tests/src/cases/reservations.rs`,
 //! `engine/tests/engine/budget/`.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordproto::answer::{Error, Landing, Unknown};
+use coordproto::answer::{BadArgument, Error, Landing, Unknown};
 use coordproto::record::budget::BudgetScope;
 use coordproto::reserve::{self, HoldChange, TokenHold};
 use coordproto::tally::{self, Ceilings, ChargeVerdict};
 use coordproto::window::Windows;
 use jiff::Timestamp;
 
-use super::counter::{CallerToken, RecordChange};
+use super::charge_queue::{CallerToken, RecordChange};
 use super::{Budgets, Caps, ProgramBudget, Refused, ScopeKey};
 use crate::env::Instant;
 use crate::failover;
@@ -46,17 +46,17 @@ impl Terms {
     /// The refusal of tokens that are above a ceiling by themselves. It needs no request.
     pub fn never_fits(&self, windows: &Windows) -> Option<NoRoom> {
         let unspent = tally::used(None, windows);
-        let seat = self.seat.as_deref();
-        let scopes = seat
-            .map(|seat| (BudgetScope::Seat(seat.into()), self.caps.seat))
-            .into_iter()
-            .chain([(BudgetScope::Org, self.caps.org)]);
-        let refused =
-            |(scope, ceilings)| Some(Refused { scope, refusal: reserve::tightest(&unspent, &ceilings, self.tokens)? });
-        scopes
-            .filter_map(refused)
-            .map(|refused| NoRoom::new(refused, self.tokens))
-            .find(|it| it.shortage == Shortage::NeverFits)
+        let never_fits_in = |scope, ceilings| {
+            let refusal = reserve::tightest(&unspent, ceilings, self.tokens)?;
+            let no_room = NoRoom::new(Refused { scope, refusal }, self.tokens);
+            (no_room.shortage == Shortage::NeverFits).then_some(no_room)
+        };
+        if let Some(seat) = self.seat.as_deref()
+            && let Some(no_room) = never_fits_in(BudgetScope::Seat(seat.into()), &self.caps.seat)
+        {
+            return Some(no_room);
+        }
+        never_fits_in(BudgetScope::Org, &self.caps.org)
     }
 }
 
@@ -97,7 +97,7 @@ pub enum Shortage {
     Reserved,
     /// The spend. Ask again in the next window.
     Spent,
-    /// The tokens are above the ceiling. Ask for fewer. No counter is read for this answer, so its `used` is 0.
+    /// The tokens are above the ceiling. Ask for fewer. No record is read for this answer, so its `used` is 0.
     NeverFits,
 }
 
@@ -105,7 +105,7 @@ impl NoRoom {
     fn new(refused: Refused, tokens: u64) -> NoRoom {
         let shortage = match refused.refusal.limit.get().checked_sub(tokens) {
             None => Shortage::NeverFits,
-            Some(left) if left < refused.refusal.used => Shortage::Spent,
+            Some(spend_that_fits) if spend_that_fits < refused.refusal.used => Shortage::Spent,
             Some(_) => Shortage::Reserved,
         };
         NoRoom { shortage, refused, tokens, program: None }
@@ -150,24 +150,19 @@ impl<S: Store> Budgets<S> {
             let hold = TokenHold::new(terms.tokens, terms.ttl, now)?;
             let seat = terms.seat.as_deref().map(|seat| self.seat(seat)).transpose()?;
             if let Some(no_room) = terms.never_fits(windows) {
-                return Ok(Err(self.named(no_room)));
+                return Ok(Err(self.with_budget_name(no_room)));
             }
-            // A seat with a ceiling comes first, so that one without room never takes that of the others.
-            let mut places = Vec::from_iter(
-                seat.map(|seat| (seat, terms.caps.seat)).into_iter().chain([(self.org(), terms.caps.org)]),
-            );
-            if terms.caps.seat == Ceilings::default() {
-                places.reverse();
-            }
+            let scopes = self.reservation_order(seat, &terms.caps);
             let budgets = self.clone();
             let windows = windows.clone();
-            let taken = self.for_caller(|caller| budgets.take(places, hold, windows, now, caller)).await;
-            Ok(match taken.unwrap_or_else(|cause| Err(self.org().in_doubt("reserve", cause)))? {
+            let taken = self.run_detached(|caller| budgets.take_hold(scopes, hold, windows, now, caller)).await;
+            let taken = taken.unwrap_or_else(|cause| Err(self.org().in_doubt("reserve", cause)))?;
+            Ok(match taken {
                 Ok(taken) => {
                     taken.keep();
                     Ok(Reservation { seat: terms.seat.clone(), hold })
                 }
-                Err(refused) => Err(self.named(NoRoom::new(refused, terms.tokens))),
+                Err(refused) => Err(self.with_budget_name(NoRoom::new(refused, terms.tokens))),
             })
         })
         .no_if(Result::is_err)
@@ -186,14 +181,16 @@ impl<S: Store> Budgets<S> {
         now: Timestamp,
     ) -> Result<(), Error> {
         operation::write(&self.slot, async {
-            let places = self.places(reservation.seat.as_deref())?;
+            let scopes = self.scopes_of(reservation.seat.as_deref())?;
             let reserved = reservation.hold.tokens;
-            if let Some(payer) = places.last().filter(|_| tokens > reserved) {
+            if tokens > reserved
+                && let Some(payer) = scopes.last()
+            {
                 tracing::warn!(scope = %payer, tokens, reserved, "reservation_exceeded");
             }
             let budgets = self.clone();
-            let step = HoldChange::settle(reservation.hold, tokens, windows, now);
-            let settled = self.for_caller(|_| async move { budgets.end(places, step).await }).await;
+            let settlement = HoldChange::settle(reservation.hold, tokens, windows, now);
+            let settled = self.run_detached(|_| async move { budgets.settle_on(scopes, settlement).await }).await;
             Ok(settled.unwrap_or_else(|cause| Err(self.org().in_doubt("settle", cause)))?)
         })
         .await
@@ -212,26 +209,43 @@ impl<S: Store> Budgets<S> {
     ) -> Result<(), Error> {
         operation::write(&self.slot, async {
             // A renewal that still waits for its write when this call ends is dropped, so that none pile up in an outage.
-            let waits = Arc::new(());
-            for place in self.places(seat)? {
-                let job = RecordChange::Reservation(HoldChange::renew(hold, until, windows, now));
-                let renewed = self.counter().await?.count(&place.key, job, Some(Arc::downgrade(&waits))).await;
-                renewed.map_err(|unknown| place.told("renew reservation", unknown))?;
+            let caller_alive = Arc::new(());
+            for scope_key in self.scopes_of(seat)? {
+                let change = RecordChange::Reservation(HoldChange::renew(hold, until, windows, now));
+                let renewed =
+                    self.queue().await?.count(&scope_key.key, change, Some(Arc::downgrade(&caller_alive))).await;
+                renewed.map_err(|unknown| scope_key.name_error("renew reservation", unknown))?;
             }
             Ok(())
         })
         .await
     }
 
-    /// A refusal in the words of this budget.
-    fn named(&self, no_room: NoRoom) -> NoRoom {
+    /// Lets a refusal's text name this budget.
+    fn with_budget_name(&self, no_room: NoRoom) -> NoRoom {
         NoRoom { program: self.program.clone(), ..no_room }
     }
 
-    /// Takes a hold on all places or on none. One in doubt stays: to free a missing hold would free another call's.
-    async fn take(
+    /// The company, and then the seat if there is one.
+    fn scopes_of(&self, seat: Option<&str>) -> Result<Vec<ScopeKey>, BadArgument> {
+        let Some(seat) = seat else { return Ok(vec![self.org()]) };
+        let seat = self.seat(seat)?;
+        Ok(vec![self.org(), seat])
+    }
+
+    /// The scopes of a reservation, in the order in which it takes its holds.
+    fn reservation_order(&self, seat: Option<ScopeKey>, caps: &Caps) -> Vec<CappedScope> {
+        let org = CappedScope { scope_key: self.org(), ceilings: caps.org };
+        let Some(seat) = seat else { return vec![org] };
+        let seat = CappedScope { scope_key: seat, ceilings: caps.seat };
+        // The scope that can refuse comes first. Otherwise a seat without room would briefly hold tokens that other seats need.
+        if caps.seat == Ceilings::default() { vec![org, seat] } else { vec![seat, org] }
+    }
+
+    /// Takes a hold on all scopes or on none. A hold in doubt stays: to free a missing hold would free another call's.
+    async fn take_hold(
         self,
-        places: Vec<(ScopeKey, Ceilings)>,
+        scopes: Vec<CappedScope>,
         hold: TokenHold,
         windows: Windows,
         now: Timestamp,
@@ -239,66 +253,73 @@ impl<S: Store> Budgets<S> {
     ) -> Result<Result<TakenHold<S>, Refused>, Unknown> {
         let release = HoldChange::settle(hold, 0, &windows, now);
         let mut held = Vec::new();
-        for (place, ceilings) in places {
-            let job = RecordChange::Reservation(HoldChange::take(hold, &windows, ceilings, now));
-            let counted = self.counter().await?.count(&place.key, job, Some(caller.clone())).await;
+        for CappedScope { scope_key, ceilings } in scopes {
+            let change = RecordChange::Reservation(HoldChange::take(hold, &windows, ceilings, now));
+            let counted = self.queue().await?.count(&scope_key.key, change, Some(caller.clone())).await;
             let failed = match counted.map(|charged| charged.verdict) {
-                Ok(ChargeVerdict::Refused(refusal)) => Ok(Err(Refused { scope: place.scope, refusal })),
-                Err(unknown) => Err(place.told("reserve", unknown)),
+                Ok(ChargeVerdict::Refused(refusal)) => Ok(Err(Refused { scope: scope_key.scope, refusal })),
+                Err(unknown) => Err(scope_key.name_error("reserve", unknown)),
                 Ok(_) => {
-                    held.push(place);
+                    held.push(scope_key);
                     continue;
                 }
             };
-            self.end(held, release).await?;
+            self.settle_on(held, release).await?;
             return failed;
         }
-        Ok(Ok(TakenHold { budgets: self, places: held, release, until: failover::until() }))
+        Ok(Ok(TakenHold { budgets: self, scopes: held, release, failover_until: failover::until() }))
     }
 
-    /// Settles on each place, also after a failure on another.
-    async fn end(&self, places: Vec<ScopeKey>, step: HoldChange) -> Result<(), Unknown> {
+    /// Settles on each scope, also after a failure on another.
+    async fn settle_on(&self, scopes: Vec<ScopeKey>, settlement: HoldChange) -> Result<(), Unknown> {
         let mut result = Ok(());
-        for place in places {
-            if let Err(unknown) =
-                self.counter().await?.count(&place.key, RecordChange::Reservation(step.clone()), None).await
-            {
-                tracing::warn!(scope = %place, %unknown, "reservation_not_settled");
-                result = Err(place.told("settle", unknown).after(Landing::InFlight));
+        for scope_key in scopes {
+            let settled =
+                self.queue().await?.count(&scope_key.key, RecordChange::Reservation(settlement.clone()), None).await;
+            if let Err(unknown) = settled {
+                tracing::warn!(scope = %scope_key, %unknown, "reservation_not_settled");
+                result = Err(scope_key.name_error("settle", unknown).after(Landing::InFlight));
             }
         }
         result
     }
 }
 
-/// A hold on its way to the caller. The caller can leave at any moment, also when this already lies in its channel. So it frees
+/// A scope, with the ceilings that a reservation must fit under.
+struct CappedScope {
+    scope_key: ScopeKey,
+    ceilings: Ceilings,
+}
+
+/// A hold on its way to the caller. The caller can leave at any moment, even when this value is already in its channel. So it frees
 /// its tokens when it is dropped.
 struct TakenHold<S: Store> {
     budgets: Budgets<S>,
-    places: Vec<ScopeKey>,
+    scopes: Vec<ScopeKey>,
     release: HoldChange,
     /// Until when the release waits for a leader.
-    until: Option<Instant>,
+    failover_until: Option<Instant>,
 }
 
 impl<S: Store> TakenHold<S> {
     /// Leaves the tokens held. No await may lie between this and the return to the caller.
     fn keep(mut self) {
-        self.places.clear();
+        self.scopes.clear();
     }
 }
 
 impl<S: Store> Drop for TakenHold<S> {
     fn drop(&mut self) {
-        if self.places.is_empty() {
+        if self.scopes.is_empty() {
             return;
         }
         let budgets = self.budgets.clone();
-        let places = std::mem::take(&mut self.places);
+        let scopes = std::mem::take(&mut self.scopes);
         let release = self.release.clone();
         // No caller is left that could settle the hold.
-        self.budgets.slot.env().detach(failover::wait_until(self.until, async move {
-            let _logged = budgets.end(places, release).await;
+        self.budgets.slot.env().detach(failover::wait_until(self.failover_until, async move {
+            // `settle_on` logs a failure.
+            let _ = budgets.settle_on(scopes, release).await;
         }));
     }
 }

@@ -1,6 +1,6 @@
-//! The question before a call: whether the budgets have room. It costs less than [`Budgets::refuse`], and records nothing.
+//! Checks before a call whether the budgets have room. It costs less than [`Budgets::refuse`], and records nothing.
 //!
-//! Uses `counter`. Tests: `tests/src/cases/budgets.rs`.
+//! Uses [`charge_queue`](super::charge_queue). Tests: `tests/src/cases/budgets.rs`.
 
 use coordproto::answer::{Error, Unknown};
 use coordproto::listing::KeyVersion;
@@ -24,12 +24,14 @@ impl<S: Store> Budgets<S> {
         operation::read(&self.slot, async {
             let org = self.org();
             let seat = self.seat(seat)?;
-            let counter = self.counter().await?;
+            let queue = self.queue().await?;
             let now = self.time_in(windows);
-            let company = counter.company_read.run(|_| false, || counter.bucket.get(&org.key));
-            let own = seat.has_room(counter.current(&seat.key), windows, caps.seat, now);
-            let (company, own) = try_join(org.has_room(company, windows, caps.org, now), own).await?;
-            Ok(company && own)
+            // No earlier result is final, so each call gets that of a read which began after it.
+            let org_read = queue.org_read.run(|_| false, || queue.bucket.get(&org.key));
+            let seat_check = seat.has_room(queue.read_current(&seat.key), windows, caps.seat, now);
+            let org_check = org.has_room(org_read, windows, caps.org, now);
+            let (org_has_room, seat_has_room) = try_join(org_check, seat_check).await?;
+            Ok(org_has_room && seat_has_room)
         })
         .no_if(|has_room| !has_room)
         .await
@@ -37,7 +39,7 @@ impl<S: Store> Budgets<S> {
 }
 
 impl ScopeKey {
-    /// A scope without a ceiling needs no `read`.
+    /// A scope without a ceiling never polls `read`, so it sends no request.
     async fn has_room(
         &self,
         read: impl Future<Output = Result<Option<KeyVersion>, Unknown>>,
@@ -48,7 +50,7 @@ impl ScopeKey {
         if ceilings == Ceilings::default() {
             return Ok(true);
         }
-        let value = read.await.map_err(|unknown| self.told(OP, unknown))?.and_then(|version| version.value);
+        let value = read.await.map_err(|unknown| self.name_error(OP, unknown))?.and_then(|version| version.value);
         Ok(ceilings.has_room(&self.usage(OP, value.as_ref(), windows, now)?))
     }
 }

@@ -4,13 +4,13 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use coordproto::answer::Landing;
-use coordproto::batch::NAMED_S;
+use coordproto::batch::BATCH_RETENTION_SECS;
 use coordproto::record::budget::CountedBatches;
 use coordproto::slot::RetentionSettings;
 use coordproto::window::Zone;
 use futures_util::future::{join, join_all};
 
-use super::counter::{CHARGE_WITHIN, record};
+use super::record::decode_record;
 use super::*;
 use crate::env::Env;
 use crate::logged::CapturedLog;
@@ -56,9 +56,11 @@ async fn history(seed: u64, combined: usize) {
         };
         nodes.push(node.unwrap());
     }
-    let told = join_all((0..30).map(|i| {
-        let (node, env) = (&nodes[i % 3], &env);
-        let (begin, patience) = (env.jitter(Duration::from_millis(80)), env.jitter(Duration::from_millis(400)));
+    let results = join_all((0..30).map(|i| {
+        let node = &nodes[i % 3];
+        let env = &env;
+        let begin = env.jitter(Duration::from_millis(80));
+        let patience = env.jitter(Duration::from_millis(400));
         async move {
             env.sleep(begin).await;
             env.within(env.now() + patience, charge(node, "a", 1 << (2 * i))).await.ok()
@@ -70,10 +72,10 @@ async fn history(seed: u64, combined: usize) {
     assert_eq!(store.late_writes(), 0);
     let direct = Budgets::open(&memory, &settings()).await.unwrap();
     let used = direct.used("a", &windows()).await.unwrap();
-    for (i, told) in told.iter().enumerate() {
+    for (i, result) in results.iter().enumerate() {
         let times = |usage: &Usage| (usage.month.spent >> (2 * i)) & 3;
         let (org, seat) = (times(&used.org), times(&used.seat));
-        let holds = match told {
+        let holds = match result {
             Some(Ok(_)) => (org, seat) == (1, 1),
             Some(Err(ChargeError::Unknown(unknown))) if unknown.landing == Landing::Settled => (org, seat) == (0, 0),
             Some(Err(ChargeError::Unknown(_))) => org <= 1 && seat == 0,
@@ -85,7 +87,7 @@ async fn history(seed: u64, combined: usize) {
             // The caller dropped the future, so the result is not known.
             None => org <= 1 && seat <= org,
         };
-        assert!(holds, "seed {seed}, charge {i}: counted {org} and {seat} times: {told:?}");
+        assert!(holds, "seed {seed}, charge {i}: counted {org} and {seat} times: {result:?}");
     }
 }
 
@@ -118,7 +120,7 @@ async fn caller_that_leaves_is_charged_on_both_scopes_or_on_neither() {
         let used = budgets.used(&seat, &windows()).await.unwrap();
         assert_eq!((used.org.day.spent - before, used.seat.day.spent), (counted, counted), "after {gone_after} ms");
     }
-    assert!(budgets.counter().await.unwrap().is_idle(), "nothing is kept of a record that nobody charges");
+    assert!(budgets.queue().await.unwrap().is_idle(), "nothing is kept of a record that nobody charges");
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +149,7 @@ async fn a_missing_share_is_logged_also_where_nobody_waits_for_it() {
 /// The nodes that the company's record names.
 async fn names<S: Store>(budgets: &Budgets<S>) -> CountedBatches {
     let found = budgets.slot.opened().unwrap().get(&BudgetScope::Org.key().unwrap()).await.unwrap().unwrap();
-    record(found.value.as_ref()).unwrap().unwrap().batches
+    decode_record(found.value.as_ref()).unwrap().unwrap().batches
 }
 
 async fn pass(env: &Env, time: Duration) {
@@ -168,7 +170,7 @@ async fn charge_after_the_record_forgot_other_nodes_is_answered() {
         }
     }
     assert!(!names(&nodes[0]).await.last.is_empty(), "one node counts for the others");
-    pass(&env, Duration::from_secs(NAMED_S as u64 + 1)).await;
+    pass(&env, Duration::from_secs(BATCH_RETENTION_SECS as u64 + 1)).await;
     nodes.push(open().await);
     for _ in 0..10 {
         for node in &nodes {
@@ -189,11 +191,11 @@ async fn node_whose_clock_jumps_ahead_forgets_no_batch() {
     }
     // The store's clock does not follow.
     env.set_forward(Duration::from_secs(365 * 86_400));
-    let counter = nodes.iter().find(|node| node.counts_for_others()).unwrap();
+    let writer = nodes.iter().find(|node| node.counts_for_others()).unwrap();
     for _ in 0..3 {
-        assert_eq!(charge(counter, "a", 1).await.unwrap().gate, ChargeDecision::Admitted);
+        assert_eq!(charge(writer, "a", 1).await.unwrap().gate, ChargeDecision::Admitted);
     }
-    assert_eq!(names(counter).await.forgotten, 0);
+    assert_eq!(names(writer).await.forgotten, 0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -208,7 +210,7 @@ async fn charge_whose_reply_is_lost_over_midnight_counts_on_its_seat_too() {
     for _ in 0..20 {
         join_all(nodes.iter().map(|(node, _)| charge(node, "a", 1))).await;
     }
-    let (counter, _) = nodes.iter().find(|(node, _)| node.counts_for_others()).unwrap();
+    let (writer, _) = nodes.iter().find(|(node, _)| node.counts_for_others()).unwrap();
     let (sender, link) = nodes.iter().find(|(node, _)| !node.counts_for_others()).unwrap();
     link.choose(|call| if call.verb == BucketVerb::Ask { Fault::DropReply } else { Fault::None });
     let next_day = async {
@@ -216,13 +218,13 @@ async fn charge_whose_reply_is_lost_over_midnight_counts_on_its_seat_too() {
         let now = "2026-09-24T00:00:01Z".parse().unwrap();
         let windows = Windows::at(now, &Zone::parse("timezone", "UTC").unwrap()).unwrap();
         assert_eq!(
-            counter.charge("a", 1, &windows, &Caps::default(), now).await.unwrap().gate,
+            writer.charge("a", 1, &windows, &Caps::default(), now).await.unwrap().gate,
             ChargeDecision::Admitted
         );
     };
     let (charged, ()) = join(charge(sender, "b", 7), next_day).await;
     assert!(matches!(charged, Err(ChargeError::Unknown(_))), "{charged:?}");
-    let used = counter.used("b", &windows()).await.unwrap();
+    let used = writer.used("b", &windows()).await.unwrap();
     assert_eq!((used.org.month.spent, used.seat.month.spent), (80 + 7 + 1, 7));
 }
 
@@ -279,7 +281,7 @@ async fn charge_without_a_store_is_unknown_after_one_deadline() {
         env.now().since(began) - Duration::from_secs(wait)
     };
     for waited in join_all([later(0), later(1), later(2)]).await {
-        assert!(waited <= CHARGE_WITHIN + Duration::from_secs(1), "{waited:?}");
+        assert!(waited <= CHARGE_TIMEOUT + Duration::from_secs(1), "{waited:?}");
     }
 }
 
@@ -315,7 +317,8 @@ async fn company_record_collects_the_charges_of_many_nodes_for_15_ms() {
 
 #[tokio::test(start_paused = true)]
 async fn settlement_above_its_reservation_counts_in_full_and_warns() {
-    let (now, (log, _logged)) = (NOON.parse().unwrap(), CapturedLog::begin());
+    let now = NOON.parse().unwrap();
+    let (log, _logged) = CapturedLog::begin();
     let budgets = Budgets::open(&MemoryStore::new(Env::seeded(1)), &settings()).await.unwrap();
     let terms = Terms::new(Some("ada"), 100, Caps::default());
     for tokens in [100, 101] {

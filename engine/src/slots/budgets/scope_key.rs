@@ -1,4 +1,4 @@
-//! Where the record of a scope lies, and what errors and the log call it.
+//! The key of a scope's record, and the scope's name in errors and in the log.
 //!
 //! Uses [`coordproto::key`]. Tests: `engine/tests/engine/budget.rs`.
 
@@ -21,6 +21,7 @@ pub(crate) struct ProgramBudget {
 pub(super) struct ScopeKey {
     pub(super) scope: BudgetScope,
     pub(super) key: Key,
+    /// `None` for a scope of the company's budgets.
     program: Option<Arc<ProgramBudget>>,
 }
 
@@ -40,12 +41,13 @@ impl ScopeKey {
         ScopeKey::new(program, BudgetScope::Org).expect("it is made of literal bytes")
     }
 
-    /// The place of a record that a listing of the company's has found.
+    /// For a record in a listing of the company's budgets, whose key is known already.
     pub(super) fn of_company(scope: BudgetScope, key: Key) -> ScopeKey {
         ScopeKey { scope, key, program: None }
     }
 
-    pub(super) fn told(&self, op: &'static str, unknown: Unknown) -> Unknown {
+    /// Puts the operation and this scope into an error, in place of the record's key.
+    pub(super) fn name_error(&self, op: &'static str, unknown: Unknown) -> Unknown {
         unknown.during(op, self.to_string())
     }
 

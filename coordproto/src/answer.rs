@@ -220,9 +220,7 @@ impl Error {
             Error::BadArgument(error) => Error::BadArgument(error),
         }
     }
-}
 
-impl Error {
     /// The unknown, if this is one.
     pub fn unknown(&self) -> Option<&Unknown> {
         match self {

@@ -22,7 +22,7 @@ pub const HEADER: &str = "Attempt";
 const EARLIER_MAX: usize = 128;
 
 /// How many stream revisions back an earlier attempt is kept. No write stays in doubt for that long.
-const EARLIER_FROM: u64 = 10_000;
+const EARLIER_REVISIONS_MAX: u64 = 10_000;
 
 /// The id of one conditional write. All its copies share the id, because at most one of them can be stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -67,7 +67,7 @@ pub enum AttemptFate {
     Refused,
     /// The attempt's condition still holds, so a copy of it may still be stored.
     Open,
-    /// The version is older than the one that the attempt replaces, so it comes from a member that is behind.
+    /// The version is older than the one that the attempt replaces, so it comes from a stale member.
     Stale,
     /// The version does not say.
     Unclear,
@@ -110,11 +110,12 @@ impl AttemptTrail {
         let replaced = self.attempt().map(|replaced| (replaced, revision));
         let earlier = self.earlier().chain(replaced).filter(|(earlier, _)| !settled(*earlier));
         let earlier: Vec<(AttemptId, u64)> = earlier.collect();
-        let old = earlier.partition_point(|(_, earlier)| earlier + EARLIER_FROM < revision);
-        let (dropped, kept) = earlier.split_at(old.max(earlier.len().saturating_sub(EARLIER_MAX)));
-        if let Some((_, dropped)) = dropped.last() {
+        let too_old = earlier.partition_point(|(_, stored_at)| stored_at + EARLIER_REVISIONS_MAX < revision);
+        let too_many = earlier.len().saturating_sub(EARLIER_MAX);
+        let (dropped, kept) = earlier.split_at(too_old.max(too_many));
+        if let Some((_, last_dropped_at)) = dropped.last() {
             // An attempt stored before this one replaced an earlier revision.
-            from = from.max(*dropped);
+            from = from.max(*last_dropped_at);
         }
         let mut text = String::with_capacity(32 + kept.len() * 28);
         // Writing into a string does not fail.
@@ -212,7 +213,7 @@ mod tests {
         assert_eq!(last.fate(writers, id(999, 0), 3), AttemptFate::Unclear);
         // A process that writes alone from then on repeats the list for a while, then drops it.
         for (later, others) in
-            [(writers, EARLIER_MAX), (EARLIER_FROM + writers - 3, 4), (EARLIER_FROM + 2 * writers, 0)]
+            [(writers, EARLIER_MAX), (EARLIER_REVISIONS_MAX + writers - 3, 4), (EARLIER_REVISIONS_MAX + 2 * writers, 0)]
         {
             text = trail(None, &text).extended(later, id(7777, later), |earlier| earlier.writer == 7777);
             assert_eq!(trail(None, &text).others(), others, "{later}");

@@ -33,14 +33,15 @@ impl ClockRange {
 
     /// How far it is certainly ahead of another clock. Negative if it is behind.
     pub fn ahead_of(self, other: ClockRange) -> SignedDuration {
-        let least = self.earliest.duration_since(other.latest);
-        let most = self.latest.duration_since(other.earliest);
-        SignedDuration::ZERO.max(least).min(most)
+        let ahead_min = self.earliest.duration_since(other.latest);
+        let ahead_max = self.latest.duration_since(other.earliest);
+        // Of the possible offsets, the one nearest to zero.
+        SignedDuration::ZERO.max(ahead_min).min(ahead_max)
     }
 
     /// Whether the two clocks may be at most this far apart.
-    pub fn is_within(self, most: Duration, other: ClockRange) -> bool {
-        self.ahead_of(other).unsigned_abs() <= most
+    pub fn is_within(self, offset_max: Duration, other: ClockRange) -> bool {
+        self.ahead_of(other).unsigned_abs() <= offset_max
     }
 
     /// How uncertain the time is.
@@ -67,9 +68,11 @@ impl ClockOffsets {
 
     /// The members' median. Of two it is the earlier one, because only a clock that is ahead destroys records.
     fn median(&self) -> ClockRange {
-        self.members
-            .get(self.members.len().saturating_sub(1) / 2)
-            .map_or_else(|| ClockRange::at(self.own), |(span, _)| *span)
+        let middle = self.members.len().saturating_sub(1) / 2;
+        match self.members.get(middle) {
+            Some((range, _)) => *range,
+            None => ClockRange::at(self.own),
+        }
     }
 
     /// Whether two members agree on the median, so that one wrong host cannot explain it.
@@ -79,17 +82,17 @@ impl ClockOffsets {
 
     /// How far each member is ahead of the median.
     pub fn members(&self) -> impl Iterator<Item = (&str, SignedDuration)> {
-        self.members.iter().map(|(span, name)| (name.as_str(), span.ahead_of(self.median())))
+        self.members.iter().map(|(range, name)| (name.as_str(), range.ahead_of(self.median())))
     }
 
     /// The largest offset between the node and a member. It is positive if the node is ahead.
     pub fn largest(&self) -> Option<SignedDuration> {
-        self.members.iter().map(|(span, _)| ClockRange::at(self.own).ahead_of(*span)).max_by_key(|ahead| ahead.abs())
+        self.members.iter().map(|(range, _)| ClockRange::at(self.own).ahead_of(*range)).max_by_key(|ahead| ahead.abs())
     }
 
     /// Whether some member's clock differs from the node's by more than this.
-    pub fn exceed(&self, most: Duration) -> bool {
-        self.largest().is_some_and(|ahead| ahead.unsigned_abs() > most)
+    pub fn exceed(&self, offset_max: Duration) -> bool {
+        self.largest().is_some_and(|ahead| ahead.unsigned_abs() > offset_max)
     }
 
     /// The clocks to correct, with their offsets from the median. `None` names the node's own.

@@ -22,7 +22,7 @@ pub use text::{UnreadableText, secret, text, trimmed, trimmed_if_one_line, value
 #[error("{rule}")]
 #[non_exhaustive]
 pub struct InvalidInput {
-    /// The cause and the mend.
+    /// What is wrong, and how to fix it.
     pub rule: String,
     /// Whether the text has two readings, as `500.000` has.
     pub ambiguous: bool,

@@ -73,7 +73,7 @@ impl Key {
             let segment = &raw[offset..offset + segment.len()];
             let is_reserved = || offset == 0 && is_prefix_kind(segment);
             if !is_plain(segment) && !is_reserved() {
-                undone(segment)
+                decode_escapes(segment)
                     .map_err(|(at, rule)| BadArgument::new("key", raw, format!("{rule} at byte {}", offset + at)))?;
             }
             offset += segment.len() + 1;
@@ -213,9 +213,9 @@ impl KeyClass {
                 "a class cannot be empty; there is no listing of all classes",
             ));
         }
-        let most = KEY_BYTES_MAX - ".x".len();
-        if class.len() > most {
-            let rule = format!("{} bytes, at most {most}", class.len());
+        let bytes_max = KEY_BYTES_MAX - ".x".len();
+        if class.len() > bytes_max {
+            let rule = format!("{} bytes, at most {bytes_max}", class.len());
             return Err(BadArgument::new("class", shortened(class), rule));
         }
         match class.bytes().position(|b| !is_literal(b)) {
@@ -289,7 +289,7 @@ impl KeyFilter {
         }
     }
 
-    /// Apart, so that listings keep the usual forms inline.
+    /// The rare filter with a `*`. It is a function of its own, so that the usual forms stay small enough to inline.
     #[cold]
     #[inline(never)]
     fn selects_around(&self, key: &str) -> bool {
@@ -418,7 +418,7 @@ fn escape_into(segment: &str, out: &mut String) {
 }
 
 fn unescape(segment: &str) -> Result<Cow<'_, str>, (usize, &'static str)> {
-    if is_plain(segment) { Ok(Cow::Borrowed(segment)) } else { undone(segment).map(Cow::Owned) }
+    if is_plain(segment) { Ok(Cow::Borrowed(segment)) } else { decode_escapes(segment).map(Cow::Owned) }
 }
 
 /// Whether a segment has no escapes. Nearly all have none, and this check copies nothing.
@@ -426,8 +426,8 @@ fn is_plain(segment: &str) -> bool {
     !segment.is_empty() && segment.bytes().all(is_literal)
 }
 
-/// A segment with its escapes undone.
-fn undone(segment: &str) -> Result<String, (usize, &'static str)> {
+/// A segment with its escapes decoded. The error has the position of the first wrong byte, and the rule that it breaks.
+fn decode_escapes(segment: &str) -> Result<String, (usize, &'static str)> {
     if segment.is_empty() {
         return Err((0, "an empty segment"));
     }
@@ -440,7 +440,7 @@ fn undone(segment: &str) -> Result<String, (usize, &'static str)> {
             at += 1;
         } else if raw[at] == b'=' {
             let digits = raw.get(at + 1..at + 3).ok_or((at, "a truncated escape"))?;
-            let byte = match (hex(digits[0]), hex(digits[1])) {
+            let byte = match (hex_digit(digits[0]), hex_digit(digits[1])) {
                 (Some(high), Some(low)) => high << 4 | low,
                 _ => return Err((at, "an escape is = and two upper-case hex digits; another stands")),
             };
@@ -456,7 +456,7 @@ fn undone(segment: &str) -> Result<String, (usize, &'static str)> {
     String::from_utf8(bytes).map_err(|error| (error.utf8_error().valid_up_to(), "not UTF-8 once unescaped, counted"))
 }
 
-fn hex(digit: u8) -> Option<u8> {
+fn hex_digit(digit: u8) -> Option<u8> {
     match digit {
         b'0'..=b'9' => Some(digit - b'0'),
         b'A'..=b'F' => Some(digit - b'A' + 10),
@@ -521,12 +521,12 @@ mod tests {
 
     #[test]
     fn the_bound_counts_escaped_bytes() {
-        let most = KEY_BYTES_MAX - "seat.".len();
-        assert!(Resource::parse(&format!("seat:{}", "a".repeat(most))).is_ok());
-        let error = Resource::parse(&format!("seat:{}", "a".repeat(most + 1))).unwrap_err();
+        let bytes_max = KEY_BYTES_MAX - "seat.".len();
+        assert!(Resource::parse(&format!("seat:{}", "a".repeat(bytes_max))).is_ok());
+        let error = Resource::parse(&format!("seat:{}", "a".repeat(bytes_max + 1))).unwrap_err();
         assert_eq!(&*error.rule, "1025 bytes once escaped, at most 1024");
         assert!(error.to_string().len() < 200, "an error shows the beginning of an overlong name: {error}");
-        assert!(Resource::parse(&format!("seat:{}", "é".repeat(most / 6 + 1))).is_err());
+        assert!(Resource::parse(&format!("seat:{}", "é".repeat(bytes_max / 6 + 1))).is_err());
     }
 
     #[test]
@@ -597,10 +597,10 @@ mod tests {
         assert!(KeyClass::parse("*").is_err());
         assert!(KeyClass::parse(">").is_err());
         assert!(KeyClass::parse("a.b").is_err());
-        let most = KEY_BYTES_MAX - 2;
-        assert!(Resource::parse(&format!("{}:x", "a".repeat(most))).is_ok());
-        assert!(KeyClass::parse(&"a".repeat(most)).is_ok(), "every resource's class is one");
-        assert!(KeyClass::parse(&"a".repeat(most + 1)).is_err());
+        let bytes_max = KEY_BYTES_MAX - 2;
+        assert!(Resource::parse(&format!("{}:x", "a".repeat(bytes_max))).is_ok());
+        assert!(KeyClass::parse(&"a".repeat(bytes_max)).is_ok(), "every resource's class is one");
+        assert!(KeyClass::parse(&"a".repeat(bytes_max + 1)).is_err());
     }
 
     proptest! {

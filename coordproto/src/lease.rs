@@ -120,9 +120,8 @@ impl LeaseRecord {
             LeaseExpiry::ByDeadline => self.ttl(),
             LeaseExpiry::ByAge(age) => self.ttl().min(age),
         };
-        written
-            .saturating_add(jiff::SignedDuration::try_from(ttl).unwrap_or(jiff::SignedDuration::MAX))
-            .unwrap_or(Timestamp::MAX)
+        let ttl = jiff::SignedDuration::try_from(ttl).unwrap_or(jiff::SignedDuration::MAX);
+        written.saturating_add(ttl).unwrap_or(Timestamp::MAX)
     }
 
     /// Whether it is live at `now` on the broker's clock. A released record never is.
@@ -161,7 +160,10 @@ const BARRED_SUFFIX: &str = " (barred)";
 
 /// The holder that a record's owner names, and whether its renewals are barred.
 pub fn split_bar(owner: &str) -> (&str, bool) {
-    owner.strip_suffix(BARRED_SUFFIX).map_or((owner, false), |holder| (holder, true))
+    match owner.strip_suffix(BARRED_SUFFIX) {
+        Some(holder) => (holder, true),
+        None => (owner, false),
+    }
 }
 
 /// What a version of a presence's key says about a seat that is bound to it.
@@ -182,11 +184,16 @@ pub enum BindingState {
 impl BoundPresence {
     /// Judges a seat of `owner` by a version of its presence's key. A removal marker has no record.
     pub fn judge(&self, owner: &str, revision: u64, record: Option<&LeaseRecord>, is_live: bool) -> BindingState {
-        match record.is_some_and(|record| record.is_tenure(owner, self.epoch)) {
-            _ if revision < self.since => BindingState::Unproved,
-            true if is_live => BindingState::Held,
-            true => BindingState::Expired,
-            false => BindingState::Ended,
+        if revision < self.since {
+            return BindingState::Unproved;
+        }
+        let is_same_tenure = record.is_some_and(|record| record.is_tenure(owner, self.epoch));
+        if !is_same_tenure {
+            BindingState::Ended
+        } else if is_live {
+            BindingState::Held
+        } else {
+            BindingState::Expired
         }
     }
 }
@@ -212,13 +219,17 @@ pub enum ClaimStep<'a> {
 
 /// The next step of a claim by `owner`, given the `record` that it found and whether that is `live`.
 pub fn step<'a>(record: Option<&'a LeaseRecord>, live: bool, owner: &str) -> ClaimStep<'a> {
-    match record {
-        Some(LeaseRecord { owner: Some(by), epoch, .. }) if live => match epoch {
-            _ if by != owner => ClaimStep::Refuse { by, epoch: *epoch },
-            Some(epoch) => ClaimStep::Extend { epoch: *epoch },
-            None => ClaimStep::Win,
-        },
-        _ => ClaimStep::Win,
+    let Some(LeaseRecord { owner: Some(holder), epoch, .. }) = record else { return ClaimStep::Win };
+    if !live {
+        return ClaimStep::Win;
+    }
+    if holder != owner {
+        return ClaimStep::Refuse { by: holder, epoch: *epoch };
+    }
+    match *epoch {
+        Some(epoch) => ClaimStep::Extend { epoch },
+        // The claimer's own unfinished claim, of an older protocol. It has no token to keep.
+        None => ClaimStep::Win,
     }
 }
 

@@ -8,8 +8,8 @@
 //! Proofs: "How a listing works" in `docs/internals/listings.md`. Tests: `listing/tests.rs`.
 
 mod cursor;
-mod drained;
-mod habit;
+mod full_scan;
+mod history;
 mod mirror;
 mod pages;
 
@@ -22,8 +22,8 @@ use crate::answer::Cause;
 use crate::jetstream::IndexSubjects;
 use crate::key::{Key, KeyFilter};
 pub use cursor::PageCursor;
-pub use drained::{FullScan, goes_on, is_drained};
-pub use habit::{ListingHistory, MIRROR_BYTES_MAX};
+pub use full_scan::{FullScan, goes_on, is_drained};
+pub use history::{ListingHistory, MIRROR_BYTES_MAX};
 pub use mirror::{BucketMirror, MirrorProof, MirrorRound, StreamHead, StreamOrigin, StreamTail};
 pub use pages::{PAGED_KEYS_MAX, PagedIndex};
 
@@ -48,7 +48,7 @@ pub fn is_whole(total: u64, named: usize) -> Result<(), Cause> {
 /// Whether `revision` of a key, delivered after a certified listing, is newer than that listing.
 ///
 /// `listed` is the key's revision in the listing, and `index_seq` the stream's last sequence in the index. Without `listed`, an
-/// earlier revision comes from a replica that is behind, and would restore a removed key.
+/// earlier revision comes from a stale replica, and would restore a removed key.
 pub fn is_news(revision: u64, listed: Option<u64>, index_seq: u64) -> bool {
     revision > listed.unwrap_or(index_seq)
 }
@@ -114,10 +114,10 @@ impl KeyIndex {
 
     /// An index of these subjects, each of which starts with `prefix`.
     pub fn of_subjects(subjects: IndexSubjects, prefix: &str, stream: StreamState) -> KeyIndex {
-        let mut before = None;
+        let mut previous = None;
         let in_order = subjects.iter().all(|subject| {
-            let later = before.is_none_or(|before| before < subject);
-            before = Some(subject);
+            let later = previous.is_none_or(|previous| previous < subject);
+            previous = Some(subject);
             later && subject.starts_with(prefix)
         });
         if in_order {
@@ -142,6 +142,7 @@ impl KeyIndex {
 
     /// The names as stored. A name that is not a valid key belongs to another writer's record.
     pub fn names(&self) -> impl Iterator<Item = &str> {
+        // One of the two is `None`. Chained, they give one type of iterator for both forms.
         let (keys, subjects) = match &self.names {
             IndexNames::Keys(keys) => (Some(keys.iter().map(Key::as_str)), None),
             IndexNames::Subjects(subjects, prefix) => (None, Some(subjects.iter().map(|subject| &subject[*prefix..]))),
@@ -169,13 +170,13 @@ impl KeyIndex {
     ///
     /// A key missing from one replica may be live: a member that catches up drops overwritten revisions before it receives the
     /// new ones.
-    pub fn missing_from(&self, copied: &[(Key, KeyVersion)]) -> Vec<Key> {
-        let mut copied: Vec<&str> = copied.iter().map(|(key, _)| key.as_str()).collect();
-        copied.sort_unstable();
-        let mut copied = copied.into_iter().peekable();
+    pub fn missing_from(&self, returned: &[(Key, KeyVersion)]) -> Vec<Key> {
+        let mut returned: Vec<&str> = returned.iter().map(|(key, _)| key.as_str()).collect();
+        returned.sort_unstable();
+        let mut returned = returned.into_iter().peekable();
         let missing = self.names().filter(|name| {
-            while copied.next_if(|key| key < name).is_some() {}
-            copied.peek() != Some(name)
+            while returned.next_if(|key| key < name).is_some() {}
+            returned.peek() != Some(name)
         });
         missing.filter_map(|name| Key::parse(name).ok()).collect()
     }
@@ -198,8 +199,17 @@ pub struct CollectedRecords {
     delivered: Vec<(Key, KeyVersion)>,
     /// Whether `delivered` is sorted, with each key once at its newest revision.
     in_order: bool,
-    /// The keys that were read again: a version, or the stream's last sequence when there was none.
-    read: BTreeMap<Key, Result<KeyVersion, u64>>,
+    /// The keys that were read again.
+    read_again: BTreeMap<Key, KeyRead>,
+}
+
+/// What the second read of a key has found.
+#[derive(Debug)]
+enum KeyRead {
+    /// A value or a removal marker.
+    Found(KeyVersion),
+    /// The key had no version at this sequence of the stream.
+    AbsentAt(u64),
 }
 
 impl CollectedRecords {
@@ -231,11 +241,11 @@ impl CollectedRecords {
     pub fn to_read(&mut self, index: &KeyIndex) -> Vec<Key> {
         self.arrange();
         let mut delivered = self.delivered.iter().peekable();
-        let doubtful = index.names().filter(|name| {
+        let without_value = index.names().filter(|name| {
             while delivered.next_if(|(key, _)| key.as_str() < *name).is_some() {}
             !delivered.peek().is_some_and(|(key, version)| key.as_str() == *name && version.value.is_some())
         });
-        doubtful.filter_map(|name| Key::parse(name).ok()).collect()
+        without_value.filter_map(|name| Key::parse(name).ok()).collect()
     }
 
     /// Adds the leader's reply about one key, and returns whether that settles it. A live version does, and so does a removal
@@ -245,11 +255,11 @@ impl CollectedRecords {
     /// When the reply is older than what is known of the key.
     pub fn settle(&mut self, key: &Key, answer: Option<KeyVersion>, index: &KeyIndex) -> Result<bool, Cause> {
         self.arrange();
-        let known = self.delivered(key);
+        let known = self.delivered_revision(key);
         match answer {
             Some(version) if version.revision < known => Err(Cause::Stale { answered: version.revision, known }),
             Some(version) if version.value.is_some() || version.revision > index.last_seq => {
-                self.read.insert(key.clone(), Ok(version));
+                self.read_again.insert(key.clone(), KeyRead::Found(version));
                 Ok(true)
             }
             Some(_) | None => Ok(false),
@@ -259,16 +269,19 @@ impl CollectedRecords {
     /// Adds what a replica holds under a key. The replica is from the `index` or later, at stream sequence `seq`.
     pub fn prove(&mut self, key: Key, held: Option<KeyVersion>, seq: u64) {
         self.arrange();
-        let told = match held {
+        let read = match held {
             // The delivered revision is newer still, and the key was removed by then.
-            Some(version) if version.revision < self.delivered(&key) => Err(seq.max(self.delivered(&key))),
-            Some(version) => Ok(version),
-            None => Err(seq),
+            Some(version) if version.revision < self.delivered_revision(&key) => {
+                KeyRead::AbsentAt(seq.max(self.delivered_revision(&key)))
+            }
+            Some(version) => KeyRead::Found(version),
+            None => KeyRead::AbsentAt(seq),
         };
-        self.read.insert(key, told);
+        self.read_again.insert(key, read);
     }
 
-    fn delivered(&self, key: &Key) -> u64 {
+    /// The newest delivered revision of a key, 0 for none. The keys must be in order.
+    fn delivered_revision(&self, key: &Key) -> u64 {
         let at = self.delivered.binary_search_by(|(delivered, _)| delivered.cmp(key));
         at.map_or(0, |at| self.delivered[at].1.revision)
     }
@@ -278,23 +291,23 @@ impl CollectedRecords {
     /// A delivered key that the index omits was removed, unless its revision is later than the index.
     pub fn finish(mut self, index: &KeyIndex) -> CertifiedListing {
         self.arrange();
-        let CollectedRecords { delivered: mut live, read, .. } = self;
+        let CollectedRecords { delivered: mut live, read_again, .. } = self;
         let mut names = index.names().peekable();
         live.retain(|(key, version)| {
             while names.next_if(|name| *name < key.as_str()).is_some() {}
             let named = names.peek().is_some_and(|name| *name == key.as_str());
-            version.value.is_some() && (named || version.revision > index.last_seq) && !read.contains_key(key)
+            version.value.is_some() && (named || version.revision > index.last_seq) && !read_again.contains_key(key)
         });
-        let before = live.len();
+        let sorted_len = live.len();
         let mut gone = Vec::new();
-        for (key, told) in read {
-            match told {
-                Ok(version) if version.value.is_some() => live.push((key, version)),
-                Ok(version) => gone.push((key, version.revision)),
-                Err(seq) => gone.push((key, seq)),
+        for (key, read) in read_again {
+            match read {
+                KeyRead::Found(version) if version.value.is_some() => live.push((key, version)),
+                KeyRead::Found(version) => gone.push((key, version.revision)),
+                KeyRead::AbsentAt(seq) => gone.push((key, seq)),
             }
         }
-        if live.len() > before {
+        if live.len() > sorted_len {
             live.sort_unstable_by(|a, b| a.0.cmp(&b.0));
         }
         CertifiedListing { live, gone }
@@ -327,14 +340,14 @@ pub fn prove(copy: &[(Key, KeyVersion)], barrier: &Key, revision: u64) -> Result
 }
 
 /// The live keys in proved replicas that `filter` selects, sorted, each at its newest revision.
-pub fn live(mut copies: Vec<(Key, KeyVersion)>, filter: &KeyFilter) -> Vec<(Key, KeyVersion)> {
+pub fn live(mut records: Vec<(Key, KeyVersion)>, filter: &KeyFilter) -> Vec<(Key, KeyVersion)> {
     let barrier = Key::barrier();
-    copies.retain(|(key, _)| filter.selects(key.as_str()) && *key != barrier);
+    records.retain(|(key, _)| filter.selects(key.as_str()) && *key != barrier);
     // A barrier among the records is in every copy, and may have been overwritten or removed between two of them.
-    copies.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then(other.revision.cmp(&one.revision)));
-    copies.dedup_by(|later, kept| later.0 == kept.0);
-    copies.retain(|(_, version)| version.value.is_some());
-    copies
+    records.sort_unstable_by(|(a, one), (b, other)| a.cmp(b).then(other.revision.cmp(&one.revision)));
+    records.dedup_by(|later, kept| later.0 == kept.0);
+    records.retain(|(_, version)| version.value.is_some());
+    records
 }
 
 #[cfg(test)]

@@ -72,7 +72,10 @@ pub fn obstacle(placement: &Placement, id: &str, node: &PlacementNode) -> Option
     if let Some((name, value)) = lacking {
         return Some(PlacementObstacle::Label(name.clone(), value.clone()));
     }
-    node.withdrawn.then_some(PlacementObstacle::Withdrawn)
+    if node.withdrawn {
+        return Some(PlacementObstacle::Withdrawn);
+    }
+    None
 }
 
 /// What a node holds before some seats are shared.
@@ -104,6 +107,7 @@ pub fn shares(seats: usize, loads: &[NodeLoad]) -> Vec<usize> {
 
     let mut shares: Vec<usize> = loads.iter().map(|load| level.saturating_sub(load.other)).collect();
     let mut at_level: Vec<usize> = (0..loads.len()).filter(|node| loads[*node].other <= level).collect();
+    // `false` sorts first: a node that holds more than its share keeps one seat more, so that fewer seats move.
     at_level.sort_by_key(|node| loads[*node].held <= shares[*node]);
     for node in at_level.into_iter().take(seats - needed_for(level)) {
         shares[node] += 1;

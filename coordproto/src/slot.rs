@@ -127,13 +127,14 @@ impl fmt::Display for BucketAge {
 
 /// The age as a whole number of the largest unit that fits.
 pub fn spoken(age: Duration) -> String {
-    let units = [(days(2), days(1), "days"), (hours(1), hours(1), "h"), (minutes(1), minutes(1), "min")];
-    let fits =
-        units.into_iter().find(|(least, unit, _)| age >= *least && age.as_nanos().is_multiple_of(unit.as_nanos()));
-    match fits {
-        Some((_, unit, name)) => format!("{} {name}", age.as_nanos() / unit.as_nanos()),
-        None => format!("{} s", age.as_secs_f64()),
+    for (shortest, unit, name) in
+        [(days(2), days(1), "days"), (hours(1), hours(1), "h"), (minutes(1), minutes(1), "min")]
+    {
+        if age >= shortest && age.as_nanos().is_multiple_of(unit.as_nanos()) {
+            return format!("{} {name}", age.as_nanos() / unit.as_nanos());
+        }
     }
+    format!("{} s", age.as_secs_f64())
 }
 
 /// The node's settings from which retentions are computed.

@@ -30,7 +30,7 @@ pub const YEAR_MIN: i16 = 1970;
 pub const YEAR_MAX: i16 = 9998;
 
 /// The longest time zone name to look up. All names in the database are less than half as long.
-const NAME_MAX: usize = 64;
+const ZONE_NAME_BYTES_MAX: usize = 64;
 
 /// The period of a ceiling, in order of length. The order decides between two windows that end together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -243,7 +243,7 @@ impl Zone {
         if name.is_empty() {
             return refuse("empty; a time zone is an IANA name such as Europe/Berlin, or UTC".to_owned());
         }
-        let found = (name.len() <= NAME_MAX).then(|| TimeZoneDatabase::bundled().get(name).ok()).flatten();
+        let found = if name.len() <= ZONE_NAME_BYTES_MAX { TimeZoneDatabase::bundled().get(name).ok() } else { None };
         let Some(zone) = found else {
             return refuse(
                 "not in the IANA time zone database; a time zone is a name such as Europe/Berlin, or UTC".to_owned(),

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use super::requests::StreamConfig;
 
 /// The key in the metadata. Its value is `<lease TTL>/<age>`, both in milliseconds.
-const KEY: &str = "crewlet.lease_ttl";
+const AGES_KEY: &str = "crewlet.lease_ttl";
 
 /// A bucket that keeps its records for longer than the lease TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,14 +29,16 @@ impl BucketAges {
     /// `None` if the seat TTL is too short, or a TTL is zero or finer than a millisecond.
     pub fn new(lease_ttl: Duration, seat_ttl: Duration) -> Option<BucketAges> {
         let is_whole = |ttl: Duration| !ttl.is_zero() && ttl.subsec_nanos().is_multiple_of(1_000_000);
-        (is_whole(lease_ttl) && is_whole(seat_ttl) && seat_ttl / BucketAges::FACTOR_MIN >= lease_ttl)
-            .then_some(BucketAges { lease_ttl, seat_ttl })
+        if !is_whole(lease_ttl) || !is_whole(seat_ttl) || seat_ttl / BucketAges::FACTOR_MIN < lease_ttl {
+            return None;
+        }
+        Some(BucketAges { lease_ttl, seat_ttl })
     }
 
     /// Sets the age and the metadata of a stream, for one update.
     pub fn set(self, config: &mut StreamConfig) {
         config.max_age = self.seat_ttl;
-        set_metadata(config, KEY, format!("{}/{}", self.lease_ttl.as_millis(), self.seat_ttl.as_millis()));
+        set_metadata(config, AGES_KEY, format!("{}/{}", self.lease_ttl.as_millis(), self.seat_ttl.as_millis()));
     }
 
     /// Reads the JSON of a stream's configuration. Metadata that names another age does not count: an operator has set that one.
@@ -47,9 +49,9 @@ impl BucketAges {
             metadata: serde_json::Value,
         }
         // Every reply about a stream comes here, and few have the key.
-        let text = std::str::from_utf8(config).ok().filter(|text| text.contains(KEY))?;
+        let text = std::str::from_utf8(config).ok().filter(|text| text.contains(AGES_KEY))?;
         let AgeConfig { max_age, metadata } = serde_json::from_str(text).ok()?;
-        let (lease_ttl, seat_ttl) = metadata[KEY].as_str()?.split_once('/')?;
+        let (lease_ttl, seat_ttl) = metadata[AGES_KEY].as_str()?.split_once('/')?;
         let millis = |text: &str| text.parse().ok().map(Duration::from_millis);
         BucketAges::new(millis(lease_ttl)?, millis(seat_ttl)?)
             .filter(|ages| ages.seat_ttl == Duration::from_nanos(max_age))

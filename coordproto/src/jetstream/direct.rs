@@ -106,7 +106,7 @@ impl<'s> DirectBatch<'s> {
         let Some(status) = status else { return Ok(BatchPart::Record(self.record(&headers)?)) };
         let end = if self.is_tail && status == 404 { BatchEnd::Nothing } else { verdict::batch_end(status, text)? };
         match end {
-            BatchEnd::Counted => Ok(BatchPart::End(self.counted(&headers)?)),
+            BatchEnd::Counted => Ok(BatchPart::End(self.counted_end(&headers)?)),
             _ if self.pending.is_some() => Err(UnreadableReply("records, and then none").into()),
             BatchEnd::Nothing => Ok(BatchPart::End(DirectBatchEnd::Whole { last_seq: None })),
             BatchEnd::TooMany => Ok(BatchPart::End(DirectBatchEnd::TooMuch)),
@@ -119,9 +119,9 @@ impl<'s> DirectBatch<'s> {
         }
         let revision = number(headers.sequence)?;
         let pending = number(headers.pending)?;
-        let follows = self.is_tail || self.pending.is_none_or(|before| before.checked_sub(1) == Some(pending));
-        if number(headers.last)? != self.last || revision <= self.last || !follows {
-            return Err(MISSING);
+        let count_follows = self.is_tail || self.pending.is_none_or(|before| before.checked_sub(1) == Some(pending));
+        if number(headers.last)? != self.last || revision <= self.last || !count_follows {
+            return Err(RECORD_MISSING);
         }
         self.last = revision;
         self.pending = Some(pending);
@@ -134,20 +134,21 @@ impl<'s> DirectBatch<'s> {
         })
     }
 
-    fn counted(&mut self, headers: &RecordHeaders<'_>) -> Result<DirectBatchEnd, UnreadableReply> {
+    /// Checks the counts in the batch's last message against the records that have arrived.
+    fn counted_end(&mut self, headers: &RecordHeaders<'_>) -> Result<DirectBatchEnd, UnreadableReply> {
         if self.is_tail {
             self.pending = Some(number(headers.pending)?);
             return if number(headers.last)? == self.last {
                 Ok(DirectBatchEnd::Whole { last_seq: None })
             } else {
-                Err(MISSING)
+                Err(RECORD_MISSING)
             };
         }
         let last = number(headers.last)?;
         let pending = number(headers.pending)?;
         let last_seq = number(headers.up_to)?;
         if last != self.last || Some(pending) != self.pending {
-            return Err(MISSING);
+            return Err(RECORD_MISSING);
         }
         if last_seq < last {
             return Err(UnreadableReply("a record from beyond the stream's end"));
@@ -174,7 +175,7 @@ pub fn next_one<'h>(
     }
 }
 
-const MISSING: UnreadableReply = UnreadableReply("a record of the batch is missing");
+const RECORD_MISSING: UnreadableReply = UnreadableReply("a record of the batch is missing");
 
 fn number(text: Option<&str>) -> Result<u64, UnreadableReply> {
     text.and_then(|text| decimal(text.as_bytes())).ok_or(UnreadableReply("a batch without its numbers"))
@@ -196,7 +197,7 @@ impl<'h> RecordHeaders<'h> {
     fn read(all: impl IntoIterator<Item = (&'h str, &'h str)>) -> RecordHeaders<'h> {
         let mut headers = RecordHeaders::default();
         for (name, value) in all {
-            let place = match name {
+            let field = match name {
                 STREAM => &mut headers.stream,
                 SUBJECT => &mut headers.subject,
                 SEQUENCE => &mut headers.sequence,
@@ -211,7 +212,7 @@ impl<'h> RecordHeaders<'h> {
                     continue;
                 }
             };
-            *place = Some(value);
+            *field = Some(value);
         }
         headers
     }

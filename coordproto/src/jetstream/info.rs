@@ -62,6 +62,7 @@ pub struct IndexSubjects {
     reply: Bytes,
     /// The subjects that had to be unescaped, joined. Positions beyond the reply's length point in here.
     unescaped: String,
+    /// The start and the end of each subject.
     at: Vec<(u32, u32)>,
 }
 
@@ -266,8 +267,8 @@ impl StateFields {
 
 fn subjects(scan: &mut JsonCursor<'_>, payload: &Bytes, expected: u64) -> Result<IndexSubjects, UnreadableReply> {
     // The count covers the whole stream. A subject takes at least 6 bytes, so the reply's length bounds it too.
-    let most = payload.len() / 6;
-    let at = Vec::with_capacity(usize::try_from(expected).unwrap_or(usize::MAX).min(most).min(100_000));
+    let fit_in_reply = payload.len() / 6;
+    let at = Vec::with_capacity(usize::try_from(expected).unwrap_or(usize::MAX).min(fit_in_reply).min(100_000));
     let mut found = IndexSubjects { reply: payload.clone(), unescaped: String::new(), at };
     scan.open()?;
     while let Some(name) = scan.field_at()? {
@@ -303,14 +304,14 @@ struct ReportedLeader {
 /// A reply that names no leader is leaderless. So is one that lists the leader among the other members, because the leader did
 /// not send it. A server outside a cluster names itself.
 fn cluster(scan: &mut JsonCursor<'_>, payload: &[u8]) -> Result<ReportedLeader, UnreadableReply> {
-    let mut named = false;
+    let mut has_cluster_name = false;
     let mut leader = None;
     let mut since = None;
     let mut replicas = Vec::new();
     scan.open()?;
     while let Some(name) = scan.field()? {
         match name {
-            b"name" => named = !scan.string()?.text.is_empty(),
+            b"name" => has_cluster_name = !scan.string()?.text.is_empty(),
             b"leader" => leader = Some(scan.string()?.unescape()?),
             b"leader_since" => since = Some(time(scan)?),
             b"replicas" => {
@@ -325,7 +326,7 @@ fn cluster(scan: &mut JsonCursor<'_>, payload: &[u8]) -> Result<ReportedLeader, 
     let mut single_server = None;
     let leadership = match leader.filter(|name| !name.is_empty()) {
         None => Leadership::Leaderless,
-        Some(name) if !named => {
+        Some(name) if !has_cluster_name => {
             single_server = Some(name.into());
             Leadership::Single
         }

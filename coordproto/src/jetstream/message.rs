@@ -31,7 +31,7 @@ pub enum RemovalMarker {
     Delete,
     /// `KV-Operation: PURGE`.
     Purge,
-    /// `Nats-RemovalMarker-Reason`: written by the broker after an expiry, a removal or a purge.
+    /// `Nats-Marker-Reason`: written by the broker after an expiry, a removal or a purge.
     Broker,
 }
 
@@ -118,7 +118,10 @@ impl<'a> MessageFields<'a> {
                 .into(),
             None => Bytes::new(),
         };
-        let (marker, trail) = self.headers.map(|raw| encoded_headers(raw.text)).transpose()?.unwrap_or_default();
+        let (marker, trail) = match self.headers {
+            Some(raw) => encoded_headers(raw.text)?,
+            None => (None, AttemptTrail::default()),
+        };
         Ok(StoredMessage {
             revision,
             time: time.ok_or(UnreadableReply("a message without a time"))?,
@@ -187,13 +190,13 @@ pub fn coordinates(reply: &str) -> Result<DeliveryCoordinates, UnreadableReply> 
     const BAD: UnreadableReply = UnreadableReply("a delivery without its coordinates");
     let tail = reply.strip_prefix("$JS.ACK.").ok_or(BAD)?;
     // The short form has 7 tokens after the prefix; the long one 9 and more.
-    let names = match tail.bytes().filter(|byte| *byte == b'.').count() + 1 {
+    let tokens_before_numbers = match tail.bytes().filter(|byte| *byte == b'.').count() + 1 {
         7 => 2,
         9.. => 4,
         _ => return Err(BAD),
     };
     // By bytes: `str::split` calls `memchr` and `memcmp` for each of these short tokens.
-    let mut tokens = tail.as_bytes().split(|byte| *byte == b'.').skip(names).map(decimal);
+    let mut tokens = tail.as_bytes().split(|byte| *byte == b'.').skip(tokens_before_numbers).map(decimal);
     let mut next = || tokens.next().flatten().ok_or(BAD);
     let delivered = next()?;
     let stream_seq = next()?;

@@ -29,8 +29,8 @@ use crate::answer::Cause;
 pub struct UnreadableReply(pub &'static str);
 
 impl From<UnreadableReply> for Cause {
-    fn from(garbage: UnreadableReply) -> Cause {
-        Cause::Garbage(garbage.0.into())
+    fn from(unreadable: UnreadableReply) -> Cause {
+        Cause::Garbage(unreadable.0.into())
     }
 }
 

@@ -5,7 +5,7 @@
 use super::scan::{JsonCursor, decimal};
 use super::{ApiError, ApiReply, UnreadableReply};
 
-/// Reads an error object at the scan's position.
+/// Reads an error object at the cursor's position.
 pub(super) fn error(scan: &mut JsonCursor<'_>) -> Result<ApiError, UnreadableReply> {
     let mut code = None;
     let mut err_code = 0;
@@ -13,8 +13,8 @@ pub(super) fn error(scan: &mut JsonCursor<'_>) -> Result<ApiError, UnreadableRep
     scan.open()?;
     while let Some(name) = scan.field()? {
         match name {
-            b"code" => code = Some(small(scan.number()?)?),
-            b"err_code" => err_code = small(scan.number()?)?,
+            b"code" => code = Some(error_code(scan.number()?)?),
+            b"err_code" => err_code = error_code(scan.number()?)?,
             b"description" => {
                 // The digits of an escape such as `\u0026` are no part of the number.
                 let raw = scan.string()?;
@@ -31,7 +31,7 @@ pub(super) fn error(scan: &mut JsonCursor<'_>) -> Result<ApiError, UnreadableRep
     Ok(ApiError { code: code.ok_or(UnreadableReply("an error without a code"))?, err_code, operand })
 }
 
-fn small(number: u64) -> Result<u16, UnreadableReply> {
+fn error_code(number: u64) -> Result<u16, UnreadableReply> {
     u16::try_from(number).map_err(|_| UnreadableReply("an error code beyond 16 bits"))
 }
 
@@ -58,17 +58,17 @@ fn fields(
 /// # Errors
 /// When it has neither a count nor an error.
 pub fn purged(payload: &[u8]) -> Result<ApiReply<u64>, UnreadableReply> {
-    let mut done = false;
+    let mut succeeded = false;
     let mut purged = None;
     let refused = fields(payload, |name, scan| {
         match name {
-            b"success" => done = scan.boolean()?,
+            b"success" => succeeded = scan.boolean()?,
             b"purged" => purged = Some(scan.number()?),
             _ => return Ok(false),
         }
         Ok(true)
     })?;
-    match (refused, done, purged) {
+    match (refused, succeeded, purged) {
         (Some(error), _, _) => Ok(ApiReply::Refused(error)),
         (None, true, Some(purged)) => Ok(ApiReply::Ok(purged)),
         _ => Err(UnreadableReply("a purge that neither succeeded nor failed")),
@@ -80,15 +80,15 @@ pub fn purged(payload: &[u8]) -> Result<ApiReply<u64>, UnreadableReply> {
 /// # Errors
 /// As for [`purged`].
 pub fn deleted(payload: &[u8]) -> Result<ApiReply<()>, UnreadableReply> {
-    let mut done = false;
+    let mut succeeded = false;
     let refused = fields(payload, |name, scan| {
         if name != b"success" {
             return Ok(false);
         }
-        done = scan.boolean()?;
+        succeeded = scan.boolean()?;
         Ok(true)
     })?;
-    match (refused, done) {
+    match (refused, succeeded) {
         (Some(error), _) => Ok(ApiReply::Refused(error)),
         (None, true) => Ok(ApiReply::Ok(())),
         (None, false) => Err(UnreadableReply("a deletion that neither succeeded nor failed")),

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use super::UnreadableReply;
 
 /// The deepest nesting accepted. The API's replies stay below ten.
-const DEEPEST: u32 = 64;
+const NESTING_MAX: u32 = 64;
 
 /// A position in a reply.
 #[derive(Clone)]
@@ -134,7 +134,7 @@ impl<'a> JsonCursor<'a> {
         let mut depth = 0;
         loop {
             match self.peek()? {
-                b'{' | b'[' if depth == DEEPEST => return Err(UnreadableReply("nested too deep")),
+                b'{' | b'[' if depth == NESTING_MAX => return Err(UnreadableReply("nested too deep")),
                 b'{' | b'[' => {
                     depth += 1;
                     self.at += 1;

@@ -90,7 +90,7 @@ pub fn put(
             ReplyVerdict::Final(Ok(PublishVerdict::Stored { revision: ack.seq, duplicate: ack.duplicate }))
         }
         Ok(ApiReply::Refused(error)) => put_error(expect, error),
-        Err(garbage) => ReplyVerdict::Wait(Err(in_flight(garbage))),
+        Err(unreadable) => ReplyVerdict::Wait(Err(in_flight(unreadable))),
     }
 }
 
@@ -134,7 +134,7 @@ pub fn probe(status: Option<u16>, reply: Result<ApiReply<PubAck<'_>>, Unreadable
         (_, Ok(ApiReply::Refused(ApiError { err_code: WRONG_LAST_SEQUENCE, operand: Some(found), .. }))) => Ok(found),
         (_, Ok(ApiReply::Refused(error))) => Err(settled(cause(error))),
         (_, Ok(ApiReply::Ok(_))) => Err(settled(UnreadableReply("a probe that was stored"))),
-        (_, Err(garbage)) => Err(settled(garbage)),
+        (_, Err(unreadable)) => Err(settled(unreadable)),
     })
 }
 
@@ -151,7 +151,7 @@ pub fn leader_read(
         }
         Ok(stored)
     };
-    read(status, || message::parse(payload, subject), admit, NO_MESSAGE)
+    read_verdict(status, || message::parse(payload, subject), admit, NO_MESSAGE)
 }
 
 /// What the final status of a batched direct get means.
@@ -195,7 +195,7 @@ pub fn info(status: Option<u16>, payload: &Bytes, mut mark: StreamWatermark) -> 
         mark.admit(info.created, info.last_seq)?;
         Ok(info)
     };
-    read(status, || info::parse(payload), admit, NO_STREAM)
+    read_verdict(status, || info::parse(payload), admit, NO_STREAM)
 }
 
 /// One page of the names of an account's streams.
@@ -210,7 +210,7 @@ pub struct StreamNames {
 /// The reply to a request for the names of the streams.
 pub fn stream_names(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<StreamNames> {
     #[derive(serde::Deserialize)]
-    struct IndexPageReply {
+    struct StreamNamesReply {
         total: usize,
         streams: Option<Vec<String>>,
     }
@@ -230,7 +230,7 @@ pub fn stream_names(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<StreamN
         return ReplyVerdict::Wait(Err(settled(Cause::Unavailable { code, err_code })));
     }
     match serde_json::from_slice(payload) {
-        Ok(IndexPageReply { total, streams }) => {
+        Ok(StreamNamesReply { total, streams }) => {
             ReplyVerdict::Final(Ok(StreamNames { names: streams.unwrap_or_default(), total }))
         }
         Err(_) => ReplyVerdict::Wait(Err(settled(UnreadableReply("a list of streams that cannot be read")))),
@@ -238,11 +238,11 @@ pub fn stream_names(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<StreamN
 }
 
 /// Accepts a value, or the one error code that means "not found". After any other reply, another member may answer better.
-fn read<R, T>(
+fn read_verdict<R, T>(
     status: Option<u16>,
     reply: impl FnOnce() -> Result<ApiReply<R>, UnreadableReply>,
     admit: impl FnOnce(R) -> Result<T, Cause>,
-    absent: u16,
+    not_found_code: u16,
 ) -> ReplyVerdict<Option<T>> {
     if let Some(status) = status {
         return ReplyVerdict::Wait(Err(settled(status_cause(status))));
@@ -252,15 +252,17 @@ fn read<R, T>(
             Ok(answer) => ReplyVerdict::Final(Ok(Some(answer))),
             Err(cause) => ReplyVerdict::Wait(Err(settled(cause))),
         },
-        Ok(ApiReply::Refused(error)) if (error.code, error.err_code) == (404, absent) => ReplyVerdict::Final(Ok(None)),
+        Ok(ApiReply::Refused(error)) if (error.code, error.err_code) == (404, not_found_code) => {
+            ReplyVerdict::Final(Ok(None))
+        }
         Ok(ApiReply::Refused(error)) => ReplyVerdict::Wait(Err(settled(cause(error)))),
-        Err(garbage) => ReplyVerdict::Wait(Err(settled(garbage))),
+        Err(unreadable) => ReplyVerdict::Wait(Err(settled(unreadable))),
     }
 }
 
 /// The reply to a purge: how many messages it removed.
 pub fn purge(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<u64> {
-    write(status, || reply::purged(payload), |_| None)
+    write_verdict(status, || reply::purged(payload), |_| None)
 }
 
 /// The result of a stream's creation.
@@ -274,7 +276,7 @@ pub enum StreamCreation {
 
 /// The reply to a stream's creation.
 pub fn create(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<StreamCreation> {
-    write(
+    write_verdict(
         status,
         || Ok(reply::configured(payload)?.map(|()| StreamCreation::Stands)),
         |error| (error.err_code == STREAM_EXISTS).then_some(StreamCreation::Differs),
@@ -283,12 +285,12 @@ pub fn create(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<StreamCreatio
 
 /// The reply to a stream's update.
 pub fn update(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<()> {
-    write(status, || reply::configured(payload), |_| None)
+    write_verdict(status, || reply::configured(payload), |_| None)
 }
 
 /// The reply to a stream's deletion: whether the stream existed.
 pub fn delete_stream(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<bool> {
-    write(
+    write_verdict(
         status,
         || Ok(reply::deleted(payload)?.map(|()| true)),
         |error| (error.err_code == NO_STREAM).then_some(false),
@@ -302,13 +304,13 @@ pub fn create_consumer(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<u64>
         Ok(ApiReply::Refused(error)) if status.is_none() && matches!(error.code, 400 | 404) => {
             ReplyVerdict::Final(Err(in_flight(unavailable(error))))
         }
-        reply => write(status, || reply, |_| None),
+        reply => write_verdict(status, || reply, |_| None),
     }
 }
 
 /// The reply to a consumer's deletion: whether it existed. A deleted stream has no consumers.
 pub fn delete_consumer(status: Option<u16>, payload: &[u8]) -> ReplyVerdict<bool> {
-    write(
+    write_verdict(
         status,
         || Ok(reply::deleted(payload)?.map(|()| true)),
         |error| matches!(error.err_code, NO_CONSUMER | NO_STREAM).then_some(false),
@@ -340,7 +342,7 @@ pub fn pull_end(status: u16, pending: bool) -> Result<PullEnd, Cause> {
 }
 
 /// Accepts a success, and the errors that `known` maps to a value. Any other error may be one member's alone.
-fn write<T>(
+fn write_verdict<T>(
     status: Option<u16>,
     reply: impl FnOnce() -> Result<ApiReply<T>, UnreadableReply>,
     known: impl FnOnce(&ApiError) -> Option<T>,
@@ -354,7 +356,7 @@ fn write<T>(
             Some(value) => ReplyVerdict::Final(Ok(value)),
             None => ReplyVerdict::Wait(Err(in_flight(cause(error)))),
         },
-        Err(garbage) => ReplyVerdict::Wait(Err(in_flight(garbage))),
+        Err(unreadable) => ReplyVerdict::Wait(Err(in_flight(unreadable))),
     }
 }
 

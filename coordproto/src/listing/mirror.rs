@@ -171,11 +171,12 @@ impl BucketMirror {
     /// # Errors
     /// The head is older than what the mirror knows. Its count could then match other records.
     pub fn begin(&mut self, head: &StreamHead) -> Result<MirrorRound, Cause> {
-        let last = (head.stream.last_seq, self.cursor.max(self.barrier));
-        for (answered, known) in [last, (head.first_seq, self.first_seq)] {
-            if answered < known {
-                return Err(Cause::Stale { answered, known });
-            }
+        let known_last_seq = self.cursor.max(self.barrier);
+        if head.stream.last_seq < known_last_seq {
+            return Err(Cause::Stale { answered: head.stream.last_seq, known: known_last_seq });
+        }
+        if head.first_seq < self.first_seq {
+            return Err(Cause::Stale { answered: head.first_seq, known: self.first_seq });
         }
         if head.first_seq > self.first_seq {
             self.first_seq = head.first_seq;
@@ -229,11 +230,14 @@ impl BucketMirror {
         if self.cursor < round.stream.last_seq {
             return MirrorProof::Behind;
         }
-        match round.counted.filter(|_| !round.has_hole).map(|counted| counted.cmp(&round.stream.records)) {
-            None => MirrorProof::Hole,
-            Some(Ordering::Equal) => MirrorProof::Proved,
-            Some(Ordering::Greater) => MirrorProof::Surplus,
-            Some(Ordering::Less) => MirrorProof::Short,
+        if round.has_hole {
+            return MirrorProof::Hole;
+        }
+        let Some(counted) = round.counted else { return MirrorProof::Hole };
+        match counted.cmp(&round.stream.records) {
+            Ordering::Equal => MirrorProof::Proved,
+            Ordering::Greater => MirrorProof::Surplus,
+            Ordering::Less => MirrorProof::Short,
         }
     }
 

@@ -19,6 +19,7 @@ pub struct PagedIndex {
     /// The pages cover every subject up to this one.
     covered: String,
     offset: u64,
+    /// How many pages lacked the overlap. Each one doubles the next step back.
     steps_back: u32,
 }
 
@@ -36,6 +37,7 @@ impl PagedIndex {
         if total > PAGED_KEYS_MAX {
             return Err(Cause::TooMany { keys: total, most: PAGED_KEYS_MAX });
         }
+        // Removals have moved the subjects forward, so the page no longer overlaps the last one and may have skipped some.
         if self.offset > 0 && page.iter().all(|subject| **subject > *self.covered) {
             self.steps_back += 1;
             self.offset = self.offset.min(total).saturating_sub(OVERLAP << self.steps_back.min(6));

@@ -53,7 +53,7 @@ pub enum ChargeProgress {
     Begun,
     /// It has counted nothing, and never will. Another attempt may take the id.
     Void,
-    /// A counter gave no trustworthy answer. The tokens may be counted.
+    /// A write of a budget gave no trustworthy answer. The tokens may be counted.
     InDoubt,
     /// The tokens are counted.
     Counted(ChargeReceipt),
@@ -135,7 +135,11 @@ impl ChargeRecord {
     ///
     /// A void record gives way to every other attempt. So an attempt can also shut out its own late first write.
     pub fn replaces(&self, found: &ChargeRecord) -> bool {
-        found.progress == if found.attempt == self.attempt { ChargeProgress::Begun } else { ChargeProgress::Void }
+        if found.attempt == self.attempt {
+            found.progress == ChargeProgress::Begun
+        } else {
+            found.progress == ChargeProgress::Void
+        }
     }
 
     /// Reads a record.
@@ -173,7 +177,10 @@ pub fn key_of(id: &str, stage: Option<ReservationStage>) -> Result<Key, BadArgum
     if id.is_empty() || id.len() > ID_BYTES_MAX {
         return Err(BadArgument::new("id", format!("{} bytes", id.len()), format!("from 1 to {ID_BYTES_MAX} bytes")));
     }
-    let stage = stage.map(|stage| if stage == ReservationStage::Reserve { "reserve" } else { "settle" });
+    let stage = stage.map(|stage| match stage {
+        ReservationStage::Reserve => "reserve",
+        ReservationStage::Settle => "settle",
+    });
     Key::from_segments("id", id, ["charge", id].into_iter().chain(stage))
 }
 

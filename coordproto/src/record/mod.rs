@@ -48,11 +48,11 @@ use serde_json::Value;
 use crate::answer::BadArgument;
 
 /// The usual maximum length of a record.
-const SHORT: usize = 256;
+const SHORT_RECORD_BYTES_MAX: usize = 256;
 
 /// A record's text and its reference count, in one allocation.
 struct ShortRecord {
-    text: [u8; SHORT],
+    text: [u8; SHORT_RECORD_BYTES_MAX],
     len: usize,
 }
 
@@ -80,9 +80,10 @@ impl AsRef<[u8]> for ShortRecord {
     }
 }
 
+/// Writes a record as JSON. A short one is written on the stack first, so that it costs one allocation.
 #[doc(hidden)]
 pub fn encode<T: Serialize>(record: &T) -> Bytes {
-    let mut short = ShortRecord { text: [0; SHORT], len: 0 };
+    let mut short = ShortRecord { text: [0; SHORT_RECORD_BYTES_MAX], len: 0 };
     if serde_json::to_writer(&mut short, record).is_ok() {
         return Bytes::from_owner(short);
     }
@@ -97,10 +98,10 @@ pub const DEPTH_MAX: usize = 126;
 /// # Errors
 /// A value nested deeper than [`DEPTH_MAX`].
 pub fn check_depth(what: &'static str, value: &Value) -> Result<(), BadArgument> {
-    fn fits(value: &Value, left: usize) -> bool {
+    fn fits(value: &Value, levels_left: usize) -> bool {
         match value {
-            Value::Array(values) => left > 0 && values.iter().all(|value| fits(value, left - 1)),
-            Value::Object(fields) => left > 0 && fields.values().all(|value| fits(value, left - 1)),
+            Value::Array(values) => levels_left > 0 && values.iter().all(|value| fits(value, levels_left - 1)),
+            Value::Object(fields) => levels_left > 0 && fields.values().all(|value| fits(value, levels_left - 1)),
             _ => true,
         }
     }

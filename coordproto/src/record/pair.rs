@@ -9,7 +9,7 @@ use std::iter::once;
 use crate::answer::BadArgument;
 use crate::key::Key;
 
-const BETWEEN: char = '|';
+const SEPARATOR: char = '|';
 const ESCAPE: char = '\\';
 
 /// The key of a pair of names. Each comes with its label for errors.
@@ -17,33 +17,39 @@ const ESCAPE: char = '\\';
 /// # Errors
 /// An empty name, or names too long for a key.
 pub(super) fn key(left: (&'static str, &str), right: (&'static str, &str)) -> Result<Key, BadArgument> {
-    let mut pair = String::with_capacity(left.1.len() + right.1.len() + 1);
+    let (_, left_name) = left;
+    let (_, right_name) = right;
+    let mut pair = String::with_capacity(left_name.len() + right_name.len() + 1);
     for (what, name) in [left, right] {
         if name.is_empty() {
             return Err(BadArgument::new(what, name, "it cannot be empty"));
         }
     }
-    for c in left.1.chars() {
-        if c == BETWEEN || c == ESCAPE {
+    for c in left_name.chars() {
+        if c == SEPARATOR || c == ESCAPE {
             pair.push(ESCAPE);
         }
         pair.push(c);
     }
-    pair.push(BETWEEN);
-    pair.push_str(right.1);
-    let (what, name) = if left.1.len() > right.1.len() { left } else { right };
+    pair.push(SEPARATOR);
+    pair.push_str(right_name);
+    // If the key is too long, the error names the longer part.
+    let (what, name) = if left_name.len() > right_name.len() { left } else { right };
     Key::from_segments(what, name, once(&*pair))
 }
 
 /// The two names of a key; `None` for a key that no pair produces.
 pub(super) fn parts(key: &Key) -> Option<(String, String)> {
     let mut segments = key.segments();
-    let (pair, None) = (segments.next()?, segments.next()) else { return None };
+    let pair = segments.next()?;
+    if segments.next().is_some() {
+        return None;
+    }
     let mut left = String::new();
     let mut chars = pair.chars();
     loop {
         match chars.next()? {
-            BETWEEN => break,
+            SEPARATOR => break,
             ESCAPE => left.push(chars.next()?),
             c => left.push(c),
         }

@@ -58,7 +58,7 @@ fn whole(revisions: &[u64], up_to: u64) -> Vec<Message> {
 }
 
 fn missing() -> Cause {
-    MISSING.into()
+    RECORD_MISSING.into()
 }
 
 #[test]
@@ -193,6 +193,6 @@ fn tail_ends_with_its_rest_and_refuses_a_lost_record() {
     let (first, second) = (record("a", 7, 4, 0), record("b", 9, 4, 7));
     assert_eq!(tail(&[first.clone(), second.clone(), end.clone()]), Ok(3));
     assert_eq!(tail(&[bare(404, "Message Not Found")]), Ok(0));
-    assert_eq!(tail(&[first, end.clone()]), Err(MISSING.into()));
-    assert_eq!(tail(&[second, end]), Err(MISSING.into()));
+    assert_eq!(tail(&[first, end.clone()]), Err(RECORD_MISSING.into()));
+    assert_eq!(tail(&[second, end]), Err(RECORD_MISSING.into()));
 }

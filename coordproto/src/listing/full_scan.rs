@@ -12,11 +12,11 @@ use crate::answer::Cause;
 use crate::key::Key;
 
 /// The smallest large class. One batched direct get proves a smaller class, and its index is cheap.
-const LARGE: u64 = 1_024;
+const LARGE_CLASS_KEYS_MIN: u64 = 1_024;
 
 /// Whether a full scan is the cheaper listing: for a large class that fills most of its bucket.
 pub fn is_drained(keys: u64, records: u64) -> bool {
-    (LARGE..=KEYS_MAX).contains(&keys) && records <= keys + keys / 8
+    (LARGE_CLASS_KEYS_MIN..=KEYS_MAX).contains(&keys) && records <= keys + keys / 8
 }
 
 /// Checks that a full scan may continue after `delivered` records, of `counted` at its start. Constant rewrites could keep it

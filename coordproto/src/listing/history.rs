@@ -1,23 +1,23 @@
-//! Decides whether a [`Mirror`](super::BucketMirror) pays for a filter, from the filter's earlier listings.
+//! Decides whether a [`BucketMirror`](super::BucketMirror) pays for a filter, from the filter's earlier listings.
 //!
 //! Tests: in this file.
 
 use super::{KEYS_MAX, StreamHead, StreamState};
 
 /// The fewest keys for a mirror. A smaller class costs little either way.
-const KEYS_LEAST: u64 = 32;
+const MIRROR_KEYS_MIN: u64 = 32;
 
 /// The fewest keys for a listing by a quorum. Without a mirror it takes one round trip, and never a second barrier.
-const KEYS_LEAST_BY_QUORUM: u64 = 256;
+const MIRROR_KEYS_MIN_BY_QUORUM: u64 = 256;
 
 /// The largest bucket that a process mirrors, in bytes.
 pub const MIRROR_BYTES_MAX: u64 = 32 << 20;
 
 /// The most listings that skip the mirror after a failure.
-const PAUSE_MOST: u32 = 256;
+const PAUSE_MAX: u32 = 256;
 
 /// At this credit, a mirror survives one listing after many writes.
-const CREDIT_MOST: u8 = 2;
+const CREDIT_MAX: u8 = 2;
 
 /// What the listings of one filter have shown.
 #[derive(Clone, Debug)]
@@ -42,27 +42,27 @@ impl ListingHistory {
     /// Records another listing.
     pub fn listed(&mut self, keys: u64, stream: StreamState) {
         self.keys = keys;
-        let rests = self.is_few(self.stream.last_seq, stream.last_seq);
-        self.credit = if rests { CREDIT_MOST.min(self.credit + 1) } else { self.credit.saturating_sub(1) };
+        let had_few_writes = self.is_few(self.stream.last_seq, stream.last_seq);
+        self.credit = if had_few_writes { CREDIT_MAX.min(self.credit + 1) } else { self.credit.saturating_sub(1) };
         self.stream = stream;
     }
 
     /// Whether the bucket gets few writes, and the class is at least a quarter of it. A mirror holds the whole bucket.
     pub fn wants_mirror(&self) -> bool {
-        self.credit > 0 && self.keys >= KEYS_LEAST && self.stream.records <= KEYS_MAX.min(self.keys * 4)
+        self.credit > 0 && self.keys >= MIRROR_KEYS_MIN && self.stream.records <= KEYS_MAX.min(self.keys * 4)
     }
 
     /// Whether this listing should try the mirror.
     pub fn is_due(&mut self, by_quorum: bool) -> bool {
         let is_paused = self.pause > 0;
         self.pause = self.pause.saturating_sub(1);
-        !is_paused && self.wants_mirror() && (!by_quorum || self.keys >= KEYS_LEAST_BY_QUORUM)
+        !is_paused && self.wants_mirror() && (!by_quorum || self.keys >= MIRROR_KEYS_MIN_BY_QUORUM)
     }
 
     /// Whether the mirror still pays in this state of the stream.
     pub fn admits(&self, head: &StreamHead) -> bool {
         let fits = head.bytes <= MIRROR_BYTES_MAX && head.stream.records <= KEYS_MAX;
-        fits && (self.credit == CREDIT_MOST || self.is_few(self.stream.last_seq, head.stream.last_seq))
+        fits && (self.credit == CREDIT_MAX || self.is_few(self.stream.last_seq, head.stream.last_seq))
     }
 
     /// Whether reading the sequences from `from` to `to` is cheaper than reading the class.
@@ -75,7 +75,7 @@ impl ListingHistory {
         // Of several concurrent failures, only the first counts.
         if self.pause == 0 {
             self.pause = self.next_pause;
-            self.next_pause = PAUSE_MOST.min(self.next_pause * 2);
+            self.next_pause = PAUSE_MAX.min(self.next_pause * 2);
         }
     }
 

@@ -10,7 +10,7 @@ use crate::env::Env;
 #[derive(Clone, Debug)]
 pub struct Backoff {
     first: Duration,
-    most: Duration,
+    max: Duration,
     waits: u32,
 }
 
@@ -22,14 +22,14 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    /// Limits from `first` to `most`.
-    pub const fn new(first: Duration, most: Duration) -> Backoff {
-        Backoff { first, most, waits: 0 }
+    /// Limits from `first` to `max`.
+    pub const fn new(first: Duration, max: Duration) -> Backoff {
+        Backoff { first, max, waits: 0 }
     }
 
     /// The limit after this many waits.
     pub fn limit(&self, waits: u32) -> Duration {
-        self.first.saturating_mul(2_u32.saturating_pow(waits)).min(self.most)
+        self.first.saturating_mul(2_u32.saturating_pow(waits)).min(self.max)
     }
 
     /// The wait after this many waits, for a caller that counts them itself.
@@ -37,15 +37,15 @@ impl Backoff {
         self.limit(waits) / 2 + env.jitter(self.limit(waits) / 2)
     }
 
-    /// Repeats `attempt` until it succeeds, and shows each error to `failed`.
-    pub async fn retry<T, E, F>(mut self, env: &Env, attempt: impl Fn() -> F, failed: impl Fn(E)) -> T
+    /// Repeats `attempt` until it succeeds, and passes each error to `on_error`.
+    pub async fn retry<T, E, F>(mut self, env: &Env, attempt: impl Fn() -> F, on_error: impl Fn(E)) -> T
     where
         F: Future<Output = Result<T, E>>,
     {
         loop {
             match attempt().await {
                 Ok(done) => return done,
-                Err(error) => failed(error),
+                Err(error) => on_error(error),
             }
             self.wait(env).await;
         }

@@ -17,13 +17,13 @@ use tokio::sync::{mpsc, watch};
 use crate::jetstream::{Jetstream, LinkState, RequestKind, TrafficCounters};
 
 /// The most messages that wait for one listener in memory. Later ones are lost, as on a broker.
-const WAITING: usize = 1024;
+const QUEUED_MESSAGES_MAX: usize = 1024;
 
 /// Sends messages to every listener of a fleet. Cheap to clone.
 #[derive(Clone)]
 pub struct Broadcast {
     prefix: Arc<str>,
-    /// What [`domain_token`] says about the store.
+    /// The [`domain_token`] of the store's JetStream domain.
     domain: Arc<str>,
     medium: BroadcastMedium,
 }
@@ -230,7 +230,7 @@ impl Broadcast {
     pub async fn ask(&self, subject: &str, payload: Bytes) -> Result<BroadcastListener, Unknown> {
         let inbox = match &self.medium {
             BroadcastMedium::Nats(jetstream) => jetstream.client().new_inbox(),
-            _ => format!("_INBOX.{:016x}", fresh()),
+            _ => format!("_INBOX.{:016x}", next_inbox_number()),
         };
         let answers = self.subscribe(inbox.clone()).await?;
         self.publish(format!("{}{subject}", self.prefix), BroadcastMessage { payload, answer_to: Some(inbox) }).await?;
@@ -251,9 +251,10 @@ impl Broadcast {
     async fn publish(&self, subject: String, message: BroadcastMessage) -> Result<(), Unknown> {
         match &self.medium {
             BroadcastMedium::Nats(jetstream) => {
-                let most = jetstream.max_payload();
-                if message.payload.len() > most {
-                    let cause = Cause::TooLarge(format!("{} bytes, at most {most}", message.payload.len()).into());
+                let payload_max = jetstream.max_payload();
+                if message.payload.len() > payload_max {
+                    let cause =
+                        Cause::TooLarge(format!("{} bytes, at most {payload_max}", message.payload.len()).into());
                     return Err(Unknown::settled("send", subject, cause));
                 }
                 if !jetstream.connected_after_move().await {
@@ -295,7 +296,7 @@ impl Broadcast {
 
 impl MemoryListeners {
     fn add(&self, subject: String) -> ListenerSource {
-        let (sender, receiver) = mpsc::channel(WAITING);
+        let (sender, receiver) = mpsc::channel(QUEUED_MESSAGES_MAX);
         self.subscriptions.lock().push((subject, sender));
         ListenerSource::Memory(receiver)
     }
@@ -306,9 +307,9 @@ impl MemoryListeners {
         }
         let mut listeners = self.subscriptions.lock();
         listeners.retain(|(_, listener)| !listener.is_closed());
-        let any_name = subject.rsplit_once('.').map(|(above, _)| format!("{above}.*"));
-        let hears = |heard: &String| *heard == subject || Some(heard) == any_name.as_ref();
-        for (_, listener) in listeners.iter().filter(|(heard, _)| hears(heard)) {
+        let wildcard = subject.rsplit_once('.').map(|(above, _)| format!("{above}.*"));
+        let is_match = |subscribed: &String| *subscribed == subject || Some(subscribed) == wildcard.as_ref();
+        for (_, listener) in listeners.iter().filter(|(subscribed, _)| is_match(subscribed)) {
             // A full queue loses the message, as a slow subscription does.
             let _lost = listener.try_send((subject.to_owned(), message.clone()));
         }
@@ -350,7 +351,7 @@ fn received(tally: &TrafficCounters, message: async_nats::Message) -> BroadcastM
 }
 
 /// A number that no other question in this process has.
-fn fresh() -> u64 {
+fn next_inbox_number() -> u64 {
     static LAST: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
     LAST.fetch_add(1, std::sync::atomic::Ordering::Relaxed)
 }

@@ -14,16 +14,16 @@ use crate::env::{Env, Instant};
 pub const TICK: Duration = Duration::from_millis(100);
 
 /// The time between the writes of a caller that needs several in a row.
-const STEP: Duration = Duration::from_millis(20);
+const STEP_TICK: Duration = Duration::from_millis(20);
 
 /// After this time without a caller, the next one goes at once. It would be alone in its burst.
-const QUIET: Duration = Duration::from_secs(1);
+const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The time between two bursts of periodic requests.
 const PERIODIC_TICK: Duration = Duration::from_secs(1);
 
 /// A process with this many callers within a second is busy.
-const BUSY_FROM: u32 = 8;
+const BUSY_CALLERS_MIN: u32 = 8;
 
 /// The bursts of one connection. Clones share them.
 #[derive(Clone)]
@@ -39,19 +39,31 @@ struct BurstsInner {
 
 #[derive(Default)]
 struct BurstState {
-    asked: Option<Instant>,
-    leaves: Option<Instant>,
-    /// When the current count of callers began, and that count.
-    callers: Option<(Instant, u32)>,
+    /// When a caller last asked for a burst.
+    last_asked: Option<Instant>,
+    /// The burst that the current callers wait for.
+    next_burst: Option<Instant>,
+    recent_callers: Option<CallerCount>,
     busy_until: Option<Instant>,
 }
 
+/// The callers since an instant. The count begins again after [`QUIET_TIME`].
+#[derive(Clone, Copy)]
+struct CallerCount {
+    since: Instant,
+    callers: u32,
+}
+
 impl BurstState {
-    fn count(&mut self, now: Instant) {
-        let (since, callers) = self.callers.filter(|(since, _)| now.since(*since) < QUIET).unwrap_or((now, 0));
-        self.callers = Some((since, callers + 1));
-        if callers + 1 >= BUSY_FROM {
-            self.busy_until = Some(now + QUIET);
+    fn count_caller(&mut self, now: Instant) {
+        let mut count = match self.recent_callers {
+            Some(count) if now.since(count.since) < QUIET_TIME => count,
+            _ => CallerCount { since: now, callers: 0 },
+        };
+        count.callers += 1;
+        self.recent_callers = Some(count);
+        if count.callers >= BUSY_CALLERS_MIN {
+            self.busy_until = Some(now + QUIET_TIME);
         }
     }
 }
@@ -76,27 +88,36 @@ impl Bursts {
     pub async fn next(&self) {
         let Some(shared) = &self.0 else { return };
         let now = shared.env.now();
-        let leaves = {
+        let burst = {
             let mut state = shared.state.lock();
-            state.count(now);
-            if state.asked.replace(now).is_none_or(|asked| now.since(asked) >= QUIET) {
+            state.count_caller(now);
+            let was_quiet = state.last_asked.is_none_or(|asked| now.since(asked) >= QUIET_TIME);
+            state.last_asked = Some(now);
+            if was_quiet {
                 return;
             }
             // One instant for all callers, so that one turn of the timer wakes them.
-            let leaves = state.leaves.filter(|leaves| *leaves > now).unwrap_or_else(|| shared.tick_after(now, TICK));
-            *state.leaves.insert(leaves)
+            let burst = match state.next_burst {
+                Some(burst) if burst > now => burst,
+                _ => shared.tick_after(now, TICK),
+            };
+            state.next_burst = Some(burst);
+            burst
         };
-        shared.env.sleep_until(leaves).await;
+        shared.env.sleep_until(burst).await;
     }
 
     /// As [`Bursts::next`], for a request that may wait longer. In a busy process it waits for the next whole second.
     pub async fn next_second(&self) {
-        let Some(shared) = self.0.as_ref().filter(|_| self.is_busy()) else { return self.next().await };
+        let shared = match &self.0 {
+            Some(shared) if self.is_busy() => shared,
+            _ => return self.next().await,
+        };
         let now = shared.env.now();
         {
             let mut state = shared.state.lock();
-            state.count(now);
-            state.asked = Some(now);
+            state.count_caller(now);
+            state.last_asked = Some(now);
         }
         shared.env.sleep_until(shared.tick_after(now, PERIODIC_TICK)).await;
     }
@@ -104,15 +125,14 @@ impl Bursts {
     /// Waits at most 20 ms, for a write that follows one of a burst. The replies to that burst have scattered its callers.
     pub async fn next_step(&self) {
         if let Some(shared) = &self.0 {
-            shared.env.sleep_until(shared.tick_after(shared.env.now(), STEP)).await;
+            shared.env.sleep_until(shared.tick_after(shared.env.now(), STEP_TICK)).await;
         }
     }
 
     /// Whether many callers have asked for a burst lately.
     pub fn is_busy(&self) -> bool {
-        let is_busy =
-            |shared: &Arc<BurstsInner>| shared.state.lock().busy_until.is_some_and(|until| shared.env.now() < until);
-        self.0.as_ref().is_some_and(is_busy)
+        let Some(shared) = &self.0 else { return false };
+        shared.state.lock().busy_until.is_some_and(|until| shared.env.now() < until)
     }
 
     /// Shortens the wait of a periodic request by less than a second, so that it ends at a whole second of the clock.
@@ -189,12 +209,12 @@ mod tests {
     async fn next_second_waits_for_a_whole_second_only_in_a_busy_process() {
         let env = Env::seeded(1);
         let (bursts, began) = (Bursts::from_now(env.clone()), env.now());
-        join_all((1..BUSY_FROM).map(|_| bursts.next_second())).await;
+        join_all((1..BUSY_CALLERS_MIN).map(|_| bursts.next_second())).await;
         assert_eq!((env.now().since(began), bursts.is_busy()), (TICK, false));
         bursts.next().await;
         bursts.next_second().await;
         assert_eq!((env.now().since(began), bursts.is_busy()), (PERIODIC_TICK, true));
-        env.sleep(QUIET).await;
+        env.sleep(QUIET_TIME).await;
         assert!(!bursts.is_busy());
     }
 

@@ -32,10 +32,11 @@ impl ClockReading {
 
     /// What that clock shows at `now`, unless it was set.
     pub fn at(&self, now: Instant) -> ClockRange {
-        let least = now.since(self.received);
-        let most = now.since(self.asked);
+        // The other machine read its clock at some time between the request and the reply.
+        let passed_min = now.since(self.received);
+        let passed_max = now.since(self.asked);
         let after = |passed: Duration| self.clock.checked_add(passed).unwrap_or(Timestamp::MAX);
-        ClockRange::new(after(least - least / DRIFT), after(most + most / DRIFT))
+        ClockRange::new(after(passed_min - passed_min / DRIFT), after(passed_max + passed_max / DRIFT))
     }
 }
 
@@ -49,7 +50,9 @@ impl MemberClocks {
         let mut members = self.0.lock();
         match members.get_mut(member) {
             Some(known) => *known = reading,
-            None => drop(members.insert(member.to_owned(), reading)),
+            None => {
+                members.insert(member.to_owned(), reading);
+            }
         }
     }
 
@@ -65,7 +68,8 @@ impl MemberClocks {
     pub fn forget_contradicted(&self, since: Instant, env: &Env) {
         let mut members = self.0.lock();
         let now = env.now();
-        let mut fresh: Vec<ClockRange> = members.values().filter(|it| it.asked >= since).map(|it| it.at(now)).collect();
+        let mut fresh: Vec<ClockRange> =
+            members.values().filter(|reading| reading.asked >= since).map(|reading| reading.at(now)).collect();
         if !fresh.is_empty() {
             fresh.push(ClockRange::at(env.wall()));
             members.retain(|_, reading| fresh.iter().any(|other| reading.at(now).is_within(MARGIN, *other)));

@@ -22,10 +22,10 @@ const PERIOD: Duration = Duration::from_secs(1);
 const PERIODS: usize = 6;
 
 /// The fastest write of all buckets is remembered for one to two such periods.
-const FLOOR_PERIOD: Duration = Duration::from_secs(600);
+const LONG_TERM_PERIOD: Duration = Duration::from_secs(600);
 
 /// A write takes one to three round trips, so a move of the leaders explains at most this factor.
-const FLOOR_FACTOR: u32 = 3;
+const LONG_TERM_FACTOR: u32 = 3;
 
 /// The distance of one connection to the leaders. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -35,56 +35,73 @@ pub(crate) struct BrokerDistance(Arc<MeasuredDistance>);
 struct MeasuredDistance {
     /// The lock would take `UnwindSafe` from the released `Notes`. No change can panic halfway.
     writes: AssertUnwindSafe<Mutex<RecentWrites>>,
+    /// The time of a write without a queue. Deadlines follow it.
     write_micros: AtomicU64,
+    /// The part of that time which the network explains. Thresholds of overload follow it.
     transit_micros: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct RecentWrites {
     buckets: HashMap<Box<str>, FastestWrites>,
-    floor: FastestWrites,
+    long_term: FastestWrites,
 }
 
-/// When each period began, and its fastest write. The newest is first.
-type FastestWrites = VecDeque<(Instant, Duration)>;
+/// The last periods that had a write. The newest is first.
+type FastestWrites = VecDeque<WritePeriod>;
 
-/// Adds a write, and returns whether it begins a period.
-fn add(periods: &mut FastestWrites, (length, kept): (Duration, usize), took: Duration, now: Instant) -> bool {
-    if let Some((_, fastest)) = periods.front_mut().filter(|(began, _)| now.since(*began) < length) {
-        *fastest = took.min(*fastest);
+#[derive(Debug)]
+struct WritePeriod {
+    began: Instant,
+    fastest: Duration,
+}
+
+/// Adds a write to at most `kept` periods of this `length`. Returns whether it begins a period.
+fn add_write(periods: &mut FastestWrites, length: Duration, kept: usize, took: Duration, now: Instant) -> bool {
+    if let Some(newest) = periods.front_mut()
+        && now.since(newest.began) < length
+    {
+        newest.fastest = took.min(newest.fastest);
         return false;
     }
     periods.truncate(kept - 1);
-    periods.push_front((now, took));
+    periods.push_front(WritePeriod { began: now, fastest: took });
     true
 }
 
 fn fastest(periods: &FastestWrites) -> Option<Duration> {
-    periods.iter().map(|(_, fastest)| *fastest).min()
+    periods.iter().map(|period| period.fastest).min()
+}
+
+/// The median of the buckets' fastest writes. It counts instead of sorting, so that it allocates nothing.
+fn median_of_fastest(buckets: &HashMap<Box<str>, FastestWrites>) -> Option<Duration> {
+    let times = || buckets.values().filter_map(fastest);
+    let half = times().count() / 2;
+    let faster_than = |time: &Duration| times().filter(|other| other < time).count();
+    times().filter(|time| faster_than(time) <= half).max()
 }
 
 impl BrokerDistance {
     /// Records a write that a quorum has stored. A refusal would not show the way to the followers.
     pub(crate) fn record(&self, bucket: &str, took: Duration, now: Instant) {
-        let RecentWrites { buckets, floor } = &mut *self.0.writes.lock();
-        add(floor, (FLOOR_PERIOD, 2), took, now);
+        let RecentWrites { buckets, long_term } = &mut *self.0.writes.lock();
+        add_write(long_term, LONG_TERM_PERIOD, 2, took, now);
         let periods = match buckets.get_mut(bucket) {
             Some(periods) => periods,
             None => buckets.entry(bucket.into()).or_insert_with(|| FastestWrites::with_capacity(PERIODS)),
         };
-        if !add(periods, (PERIOD, PERIODS), took, now) {
+        let begins_period = add_write(periods, PERIOD, PERIODS, took, now);
+        // The estimates change at most once in each period of a bucket, so most writes end here.
+        if !begins_period {
             return;
         }
         buckets.retain(|_, periods| {
-            periods.retain(|(began, _)| now.since(*began) < PERIOD * PERIODS as u32);
+            periods.retain(|period| now.since(period.began) < PERIOD * PERIODS as u32);
             !periods.is_empty()
         });
         // Each bucket has its own leader. The median of those in use counts.
-        let times = buckets.values().filter_map(fastest);
-        let half = times.clone().count() / 2;
-        let median = times.clone().filter(|time| times.clone().filter(|other| other < time).count() <= half).max();
-        let write = median.unwrap_or_default().min(WRITE_TIME_MAX);
-        let transit = write.min(fastest(floor).unwrap_or_default() * FLOOR_FACTOR);
+        let write = median_of_fastest(buckets).unwrap_or_default().min(WRITE_TIME_MAX);
+        let transit = write.min(fastest(long_term).unwrap_or_default() * LONG_TERM_FACTOR);
         self.0.write_micros.store(write.as_micros() as u64, Ordering::Relaxed);
         self.0.transit_micros.store(transit.as_micros() as u64, Ordering::Relaxed);
     }

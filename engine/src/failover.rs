@@ -12,11 +12,14 @@ use crate::env::{Env, Instant};
 pub const OVER_WITHIN: Duration = Duration::from_secs(20);
 
 /// A write is sent again early only while more than its usual 5 s are left.
-const SUCCESSOR_WITHIN: Duration = Duration::from_secs(6);
+const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(6);
 
 tokio::task_local! {
+    /// Set by [`wait_until`].
     static UNTIL: Option<Instant>;
+    /// Set by [`by_quorum`].
     static BY_QUORUM: ();
+    /// Set by [`wait_for_replies`].
     static REPLY_BY: Option<Instant>;
 }
 
@@ -28,7 +31,7 @@ pub fn wait<F: Future>(env: &Env, work: F) -> impl Future<Output = F::Output> + 
 /// Runs `work`, and lets it outlast a leader that steps down, but not an election. That leader drops the writes under way,
 /// which would otherwise wait for their whole deadline. For a caller that repeats unknown calls by itself.
 pub fn wait_for_successor<F: Future>(env: &Env, work: F) -> impl Future<Output = F::Output> + use<F> {
-    wait_until(Some(env.now() + SUCCESSOR_WITHIN), work)
+    wait_until(Some(env.now() + SUCCESSOR_TIMEOUT), work)
 }
 
 /// Runs `work`. Up to `until`, its reads of single records and its conditional writes go on without a leader or a connection.
@@ -71,7 +74,11 @@ pub(crate) fn until() -> Option<Instant> {
 
 /// The deadline of the calling task, for a request that usually ends at `by`.
 pub(crate) fn deadline(by: Instant) -> Instant {
-    until().max(REPLY_BY.try_with(|by| *by).unwrap_or_default()).map_or(by, |until| until.max(by))
+    let reply_by = REPLY_BY.try_with(|reply_by| *reply_by).unwrap_or_default();
+    match until().max(reply_by) {
+        Some(extended) => extended.max(by),
+        None => by,
+    }
 }
 
 /// Whether the calling task goes on after this answer.

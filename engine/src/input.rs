@@ -12,7 +12,7 @@ use coordproto::input::{self, UnreadableText, bytes};
 /// The largest file with one value, such as a secret or a key.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;
 
-/// The largest PEM file. A system's bundle of authorities can come close to 1 MiB.
+/// The largest PEM file. A system's bundle of CAs can come close to 1 MiB.
 pub const PEM_BYTES_MAX: usize = 8 << 20;
 
 /// The bytes of a file, a pipe or a device.
@@ -26,7 +26,7 @@ pub fn read(path: impl AsRef<Path>, limit: usize) -> io::Result<Vec<u8>> {
         let rule = format!("the file has {}, and the limit is {}", bytes(metadata.len()), bytes(limit as u64));
         return Err(io::Error::new(ErrorKind::FileTooLarge, rule));
     }
-    bounded(file, limit)
+    read_up_to(file, limit)
 }
 
 /// The bytes of standard input.
@@ -34,7 +34,7 @@ pub fn read(path: impl AsRef<Path>, limit: usize) -> io::Result<Vec<u8>> {
 /// # Errors
 /// As [`read`].
 pub fn stdin(limit: usize) -> io::Result<Vec<u8>> {
-    bounded(io::stdin().lock(), limit)
+    read_up_to(io::stdin().lock(), limit)
 }
 
 /// The text of a file, as [`input::text`] decodes it.
@@ -57,7 +57,7 @@ pub fn value(path: impl AsRef<Path>) -> io::Result<String> {
 ///
 /// # Errors
 /// As [`read`], with the limit [`PEM_BYTES_MAX`]. [`ErrorKind::InvalidData`] for a byte order mark, because PEM parsers
-/// skip the section after one in silence.
+/// skip the section after one without an error.
 pub fn pem(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
     let saved = read(path, PEM_BYTES_MAX)?;
     let is_utf16 = matches!(saved[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]);
@@ -90,7 +90,7 @@ pub fn exact_variable(name: &str) -> io::Result<Option<String>> {
     }
 }
 
-fn bounded(source: impl Read, limit: usize) -> io::Result<Vec<u8>> {
+fn read_up_to(source: impl Read, limit: usize) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     source.take((limit as u64).saturating_add(1)).read_to_end(&mut content)?;
     if content.len() > limit {

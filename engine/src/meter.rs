@@ -34,7 +34,7 @@ pub struct CostMeter(Arc<Mutex<MeterState>>);
 #[derive(Default)]
 struct MeterState {
     cost: OperationCost,
-    outstanding: u32,
+    pending_requests: u32,
 }
 
 impl CostMeter {
@@ -73,8 +73,8 @@ impl CostMeter {
         if let Some(meter) = &meter {
             let state = &mut *meter.0.lock();
             state.cost.requests += 1;
-            state.cost.rounds += u64::from(state.outstanding == 0);
-            state.outstanding += 1;
+            state.cost.rounds += u64::from(state.pending_requests == 0);
+            state.pending_requests += 1;
         }
         MeteredRequest(meter)
     }
@@ -111,7 +111,7 @@ impl MeteredRequest {
 impl Drop for MeteredRequest {
     fn drop(&mut self) {
         if let Some(meter) = &self.0 {
-            meter.0.lock().outstanding -= 1;
+            meter.0.lock().pending_requests -= 1;
         }
     }
 }
@@ -121,10 +121,10 @@ mod tests {
     use super::*;
 
     async fn request(bytes: usize) {
-        let outstanding = CostMeter::request();
-        outstanding.sent(bytes);
+        let pending_requests = CostMeter::request();
+        pending_requests.sent(bytes);
         tokio::task::yield_now().await;
-        outstanding.received(1);
+        pending_requests.received(1);
     }
 
     #[tokio::test]

@@ -23,7 +23,8 @@ pub enum Priority {
 impl Priority {
     /// Gives the requests of `work` this priority, unless the caller already runs with a more urgent one.
     pub fn run<F: Future>(self, work: F) -> impl Future<Output = F::Output> {
-        PRIORITY.scope(PRIORITY.try_with(|outer| self.min(*outer)).unwrap_or(self), work)
+        let most_urgent = PRIORITY.try_with(|outer| self.min(*outer)).unwrap_or(self);
+        PRIORITY.scope(most_urgent, work)
     }
 
     /// The priority of a request that the calling task sends now.

@@ -24,7 +24,7 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
 
 static ACTIVITY: Mutex<RuntimeActivity> = Mutex::new(RuntimeActivity { detached_tasks: 0, running_callers: 0 });
-static ACTIVITY_FELL: Condvar = Condvar::new();
+static DETACHED_TASKS_ENDED: Condvar = Condvar::new();
 
 /// What decides whether the end of the process waits.
 struct RuntimeActivity {
@@ -95,7 +95,7 @@ unsafe extern "C" {
 /// let that work go on.
 extern "C" fn wait_at_exit() {
     let must_wait = |activity: &mut RuntimeActivity| activity.detached_tasks > 0 && activity.running_callers == 0;
-    drop(ACTIVITY_FELL.wait_timeout_while(lock(&ACTIVITY), EXIT_TIMEOUT, must_wait));
+    drop(DETACHED_TASKS_ENDED.wait_timeout_while(lock(&ACTIVITY), EXIT_TIMEOUT, must_wait));
 }
 
 /// Adds one to a count of [`ACTIVITY`] until it is dropped.
@@ -113,7 +113,7 @@ impl Drop for ActivityGuard {
         let mut activity = lock(&ACTIVITY);
         *(self.0)(&mut activity) -= 1;
         if activity.detached_tasks == 0 {
-            ACTIVITY_FELL.notify_all();
+            DETACHED_TASKS_ENDED.notify_all();
         }
     }
 }

@@ -20,14 +20,15 @@ impl<T> Default for SharedCheck<T> {
 impl<T: Clone> SharedCheck<T> {
     /// The result of a check that began after this call, or an earlier one that `is_final`.
     pub(crate) async fn run<F: Future<Output = T>>(&self, is_final: fn(&T) -> bool, check: impl FnOnce() -> F) -> T {
-        let before = self.begun.load(Ordering::SeqCst);
+        let begun_before_call = self.begun.load(Ordering::SeqCst);
         let mut last = self.last.lock().await;
         if let Some((number, result)) = &*last
-            && (*number > before || is_final(result))
+            && (*number > begun_before_call || is_final(result))
         {
             return result.clone();
         }
         let number = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-        last.insert((number, check().await)).1.clone()
+        let (_, result) = last.insert((number, check().await));
+        result.clone()
     }
 }

@@ -26,7 +26,7 @@ pub enum OperationEnd {
 }
 
 const FIRST_CAUSE: usize = OperationEnd::Disconnected as usize;
-const ANSWERS: usize = FIRST_CAUSE + CAUSES.len();
+const OPERATION_ENDS: usize = FIRST_CAUSE + CAUSES.len();
 
 /// The error of an operation.
 pub trait OperationError {
@@ -57,7 +57,7 @@ impl OperationError for Error {
 
 /// The counters of one family.
 #[derive(Debug, Default)]
-pub(crate) struct AnswerCounts([AtomicU64; ANSWERS]);
+pub(crate) struct AnswerCounts([AtomicU64; OPERATION_ENDS]);
 
 impl AnswerCounts {
     pub(crate) fn add(&self, answer: OperationEnd) {
@@ -74,12 +74,12 @@ impl AnswerCounts {
 #[non_exhaustive]
 pub struct Operations {
     family: &'static str,
-    counts: [u64; ANSWERS],
+    counts: [u64; OPERATION_ENDS],
 }
 
 impl Operations {
     pub(super) fn none(family: &'static str) -> Operations {
-        Operations { family, counts: [0; ANSWERS] }
+        Operations { family, counts: [0; OPERATION_ENDS] }
     }
 
     /// The family's name.

@@ -14,17 +14,18 @@ use crate::env::{Env, Instant};
 
 thread_local! {
     /// Whether this thread is polling an operation. An operation that another one calls is a step of it, and is not counted.
-    static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
+    static IS_IN_OPERATION: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Restores [`IS_INSIDE`], also after a panic.
+/// Restores [`IS_IN_OPERATION`], also after a panic.
 struct OperationGuard {
-    was_inside: bool,
+    /// Whether an outer operation was being polled already.
+    is_nested: bool,
 }
 
 impl Drop for OperationGuard {
     fn drop(&mut self) {
-        IS_INSIDE.set(self.was_inside);
+        IS_IN_OPERATION.set(self.is_nested);
     }
 }
 
@@ -92,8 +93,8 @@ impl<F: Future<Output = Result<T, E>>, T, E: OperationError> Future for CountedO
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T, E>> {
         let this = self.project();
-        let inside = OperationGuard { was_inside: IS_INSIDE.replace(true) };
-        if !inside.was_inside && this.timer.began.is_none() {
+        let guard = OperationGuard { is_nested: IS_IN_OPERATION.replace(true) };
+        if !guard.is_nested && this.timer.began.is_none() {
             this.timer.began = Some(this.timer.env.now());
         }
         let result = ready!(this.work.poll(context));

@@ -12,21 +12,21 @@ const DECADE: [u32; 25] = [
 ];
 
 /// Wider buckets for rare times, in microseconds. Every bucket is a series for each node and group.
-const SHORTEST: [u32; 5] = [40, 48, 58, 69, 83];
-const LONGEST: [u32; 5] = [20_900_000, 27_500_000, 36_300_000, 47_900_000, 63_100_000];
+const SHORT_BOUNDS: [u32; 5] = [40, 48, 58, 69, 83];
+const LONG_BOUNDS: [u32; 5] = [20_900_000, 27_500_000, 36_300_000, 47_900_000, 63_100_000];
 
 /// How many bounds follow [`DECADE`]: those from 100 µs to 15.9 s.
-const DENSE: usize = 5 * DECADE.len() + 6;
+const DENSE_BOUNDS: usize = 5 * DECADE.len() + 6;
 
 /// The upper bounds of the buckets, in microseconds.
-pub(super) const BOUNDS_US: [u32; SHORTEST.len() + DENSE + LONGEST.len()] = {
-    let mut bounds = [0; SHORTEST.len() + DENSE + LONGEST.len()];
+pub(super) const BOUNDS_US: [u32; SHORT_BOUNDS.len() + DENSE_BOUNDS + LONG_BOUNDS.len()] = {
+    let mut bounds = [0; SHORT_BOUNDS.len() + DENSE_BOUNDS + LONG_BOUNDS.len()];
     let mut index = 0;
     while index < bounds.len() {
-        bounds[index] = match index.checked_sub(SHORTEST.len()) {
-            None => SHORTEST[index],
-            Some(step) if step < DENSE => DECADE[step % DECADE.len()] * 10_u32.pow((step / DECADE.len()) as u32),
-            Some(step) => LONGEST[step - DENSE],
+        bounds[index] = match index.checked_sub(SHORT_BOUNDS.len()) {
+            None => SHORT_BOUNDS[index],
+            Some(step) if step < DENSE_BOUNDS => DECADE[step % DECADE.len()] * 10_u32.pow((step / DECADE.len()) as u32),
+            Some(step) => LONG_BOUNDS[step - DENSE_BOUNDS],
         };
         index += 1;
     }
@@ -98,19 +98,20 @@ impl Latency {
             return None;
         }
         let rank = share * self.count() as f64;
-        let (index, through) =
-            self.cumulative().enumerate().find(|(_, through)| *through > 0 && *through as f64 >= rank)?;
+        let (index, cumulative) =
+            self.cumulative().enumerate().find(|(_, cumulative)| *cumulative > 0 && *cumulative as f64 >= rank)?;
+        // The last bucket has no upper bound, so a quantile in it is reported as its lower one.
         let lower = index.checked_sub(1).map_or(0.0, |below| f64::from(BOUNDS_US[below]));
         let upper = BOUNDS_US.get(index).map_or(lower, |bound| f64::from(*bound));
-        let part = 1.0 - (through as f64 - rank) / self.counts[index] as f64;
-        Some(Duration::from_secs_f64((lower + (upper - lower) * part) / 1e6))
+        let position_in_bucket = 1.0 - (cumulative as f64 - rank) / self.counts[index] as f64;
+        Some(Duration::from_secs_f64((lower + (upper - lower) * position_in_bucket) / 1e6))
     }
 
     /// For each bucket, how many operations took at most its bound.
     pub(super) fn cumulative(&self) -> impl Iterator<Item = u64> {
-        self.counts.iter().scan(0, |through, count| {
-            *through += count;
-            Some(*through)
+        self.counts.iter().scan(0, |cumulative, count| {
+            *cumulative += count;
+            Some(*cumulative)
         })
     }
 }
@@ -120,7 +121,8 @@ mod tests {
     use super::*;
 
     fn latency(times: impl IntoIterator<Item = Duration>) -> Latency {
-        let (histogram, mut latency) = (LatencyHistogram::default(), Latency::default());
+        let histogram = LatencyHistogram::default();
+        let mut latency = Latency::default();
         times.into_iter().for_each(|took| histogram.add(took));
         latency.absorb(&histogram);
         latency
@@ -144,8 +146,8 @@ mod tests {
         assert!(BOUNDS_US.is_sorted_by(|lower, upper| lower < upper));
         let times = [Duration::ZERO, Duration::from_micros(40), Duration::from_nanos(40_001), Duration::from_secs(99)];
         let latency = latency(times);
-        let through: Vec<u64> = latency.cumulative().collect();
-        assert_eq!((through[0], through[1], through[BUCKETS - 2], through[BUCKETS - 1]), (2, 3, 3, 4));
+        let cumulative: Vec<u64> = latency.cumulative().collect();
+        assert_eq!((cumulative[0], cumulative[1], cumulative[BUCKETS - 2], cumulative[BUCKETS - 1]), (2, 3, 3, 4));
         assert_eq!(latency.sum(), Duration::from_micros(99_000_081));
         assert_eq!(latency.quantile(1.0).unwrap().as_secs(), 63);
     }

@@ -14,7 +14,7 @@ pub(super) struct PrometheusText<'a>(pub(super) &'a Metrics);
 impl Display for PrometheusText<'_> {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         let Metrics { operations, latencies, held, lost, connection, is_connected } = self.0;
-        let name = head(f, table::OPERATIONS, "counter")?;
+        let name = write_header(f, table::OPERATIONS, "counter")?;
         for counted in operations {
             let family = counted.family();
             let definite = [("yes", NO_CAUSE, counted.yes()), ("no", NO_CAUSE, counted.no())];
@@ -23,7 +23,7 @@ impl Display for PrometheusText<'_> {
                 writeln!(f, r#"{name}{{family="{family}",answer="{answer}",cause="{cause}"}} {count}"#)?;
             }
         }
-        let name = head(f, table::SECONDS, "histogram")?;
+        let name = write_header(f, table::SECONDS, "histogram")?;
         for (group, latency) in GROUPS.into_iter().zip(latencies) {
             for (bound, count) in table::bounds().zip(latency.cumulative()) {
                 writeln!(f, r#"{name}_bucket{{group="{group}",le="{bound}"}} {count}"#)?;
@@ -32,20 +32,20 @@ impl Display for PrometheusText<'_> {
             writeln!(f, r#"{name}_sum{{group="{group}"}} {}"#, latency.sum().as_micros() as f64 / 1e6)?;
             writeln!(f, r#"{name}_count{{group="{group}"}} {}"#, latency.count())?;
         }
-        let name = head(f, table::REQUESTS, "counter")?;
+        let name = write_header(f, table::REQUESTS, "counter")?;
         for kind in KINDS {
             writeln!(f, r#"{name}{{kind="{}"}} {}"#, table::kind(kind), connection.of(kind))?;
         }
-        for (row, kind, value) in [
+        for (metric, kind, value) in [
             (table::RESENDS, "counter", connection.resends),
             (table::CONNECTED, "gauge", u64::from(*is_connected)),
             (table::LOSSES, "counter", connection.disconnects),
         ] {
-            let name = head(f, row, kind)?;
+            let name = write_header(f, metric, kind)?;
             writeln!(f, "{name} {value}")?;
         }
-        for (row, kind, counts) in [(table::HELD, "gauge", held), (table::LOST, "counter", lost)] {
-            let name = head(f, row, kind)?;
+        for (metric, kind, counts) in [(table::HELD, "gauge", held), (table::LOST, "counter", lost)] {
+            let name = write_header(f, metric, kind)?;
             for (class, count) in CLASSES.into_iter().zip(counts) {
                 writeln!(f, r#"{name}{{class="{class}"}} {count}"#)?;
             }
@@ -54,9 +54,14 @@ impl Display for PrometheusText<'_> {
     }
 }
 
-/// Writes the comments of a metric, and returns its name.
-fn head(f: &mut Formatter<'_>, (name, help): MetricDescription, kind: &str) -> Result<&'static str, fmt::Error> {
-    writeln!(f, "# HELP {name} {help}\n# TYPE {name} {kind}").map(|()| name)
+/// Writes the `HELP` and `TYPE` lines of a metric, and returns its name.
+fn write_header(
+    f: &mut Formatter<'_>,
+    (name, help): MetricDescription,
+    kind: &str,
+) -> Result<&'static str, fmt::Error> {
+    writeln!(f, "# HELP {name} {help}\n# TYPE {name} {kind}")?;
+    Ok(name)
 }
 
 #[cfg(test)]

@@ -20,7 +20,8 @@ use crate::store::{BucketSpec, OpenError, SlotBucket, Store};
 
 /// The buckets of all slots. Clones share them.
 pub struct Buckets<S: Store> {
-    below: S,
+    /// The store that has the buckets.
+    inner: S,
     settings: BucketSettings,
     /// In the order of [`SLOTS`].
     all: Arc<[SlotBucket<S::Bucket>]>,
@@ -28,7 +29,7 @@ pub struct Buckets<S: Store> {
 
 impl<S: Store> Clone for Buckets<S> {
     fn clone(&self) -> Self {
-        Buckets { below: self.below.clone(), settings: self.settings.clone(), all: self.all.clone() }
+        Buckets { inner: self.inner.clone(), settings: self.settings.clone(), all: self.all.clone() }
     }
 }
 
@@ -51,7 +52,7 @@ impl<S: Store> Buckets<S> {
         settings.check().map_err(|error| BootError { failed: vec![error.into()] })?;
         let began = env.now();
         let all = SLOTS.iter().map(|slot| SlotBucket::unopened(env, store, slot, settings.spec(slot))).collect();
-        let buckets = Buckets { below: store.clone(), settings: settings.clone(), all };
+        let buckets = Buckets { inner: store.clone(), settings: settings.clone(), all };
         let openings = Vec::from_iter(slots.iter().map(|slot| buckets.of(slot).open()));
         let mut failed = Vec::from_iter(join_all(openings).await.into_iter().filter_map(Result::err));
         if !failed.is_empty() {
@@ -92,33 +93,33 @@ impl<S: Store> Store for Buckets<S> {
     type Bucket = S::Bucket;
 
     fn broadcast(&self) -> Broadcast {
-        self.below.broadcast()
+        self.inner.broadcast()
     }
 
     fn bursts(&self) -> Bursts {
-        self.below.bursts()
+        self.inner.bursts()
     }
 
     fn connection(&self) -> Option<&Jetstream> {
-        self.below.connection()
+        self.inner.connection()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<S::Bucket, OpenError> {
-        self.below.open(spec).await
+        self.inner.open(spec).await
     }
 
-    /// Returns the shared bucket if its specification is the same. Otherwise asks the store below.
+    /// Returns the shared bucket if its specification is the same. Otherwise asks the inner store.
     async fn open_or_create(&self, slot: &Slot, spec: &BucketSpec) -> Result<S::Bucket, OpenError> {
         match self.with_spec(spec) {
             Some(shared) => shared.open().await.cloned(),
-            None => self.below.open_or_create(slot, spec).await,
+            None => self.inner.open_or_create(slot, spec).await,
         }
     }
 
     async fn open_slot(&self, slot: &'static Slot, spec: &BucketSpec) -> Result<SlotBucket<S::Bucket>, OpenError> {
         match self.with_spec(spec) {
             Some(shared) => shared.open().await.map(|_| shared.clone()),
-            None => self.below.open_slot(slot, spec).await,
+            None => self.inner.open_slot(slot, spec).await,
         }
     }
 }
@@ -151,11 +152,20 @@ impl fmt::Display for BootError {
             count => write!(f, "{count} buckets cannot be used")?,
         }
         // An account's limit refuses many buckets with the same words.
-        let same_rule = |a: &OpenError, b: &OpenError| matches!((a, b), (OpenError::BadArgument(a), OpenError::BadArgument(b)) if a.rule == b.rule);
-        self.failed.chunk_by(same_rule).try_for_each(|alike| match alike.len() - 1 {
-            0 => write!(f, "; {}", alike[0]),
-            more => write!(f, "; {}; the same for {more} more", alike[0]),
-        })
+        for alike in self.failed.chunk_by(break_same_rule) {
+            write!(f, "; {}", alike[0])?;
+            if alike.len() > 1 {
+                write!(f, "; the same for {} more", alike.len() - 1)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn break_same_rule(one: &OpenError, other: &OpenError) -> bool {
+    match (one, other) {
+        (OpenError::BadArgument(one), OpenError::BadArgument(other)) => one.rule == other.rule,
+        _ => false,
     }
 }
 
@@ -177,20 +187,26 @@ mod tests {
     use crate::store::Bucket;
     use crate::store::memory::{MemoryBucket, MemoryStore};
 
-    /// A slow store that counts how often each bucket is opened, and fails for the buckets in `dark`.
+    /// A slow store that counts how often each bucket is opened, and fails for the buckets in `unreachable`.
     #[derive(Clone)]
-    struct Slow {
+    struct SlowStore {
         below: MemoryStore,
         env: Env,
-        dark: Arc<Mutex<Vec<&'static str>>>,
+        unreachable: Arc<Mutex<Vec<&'static str>>>,
         asked: Arc<Mutex<BTreeMap<String, u32>>>,
         under_way: Arc<AtomicUsize>,
     }
 
-    impl Slow {
-        fn new(env: &Env) -> Slow {
+    impl SlowStore {
+        fn new(env: &Env) -> SlowStore {
             let below = MemoryStore::new(env.clone());
-            Slow { below, env: env.clone(), dark: Arc::default(), asked: Arc::default(), under_way: Arc::default() }
+            SlowStore {
+                below,
+                env: env.clone(),
+                unreachable: Arc::default(),
+                asked: Arc::default(),
+                under_way: Arc::default(),
+            }
         }
 
         fn opens(&self) -> u32 {
@@ -198,7 +214,7 @@ mod tests {
         }
     }
 
-    impl Store for Slow {
+    impl Store for SlowStore {
         type Bucket = MemoryBucket;
 
         async fn open(&self, spec: &BucketSpec) -> Result<MemoryBucket, OpenError> {
@@ -206,8 +222,8 @@ mod tests {
             self.under_way.fetch_add(1, Ordering::Relaxed);
             self.env.sleep(Duration::from_secs(1)).await;
             self.under_way.fetch_sub(1, Ordering::Relaxed);
-            let dark = self.dark.lock().iter().any(|name| spec.name.ends_with(name));
-            if dark {
+            let unreachable = self.unreachable.lock().iter().any(|name| spec.name.ends_with(name));
+            if unreachable {
                 return Err(Unknown::settled("open", spec.name.as_str(), Cause::Timeout).into());
             }
             self.below.open(spec).await
@@ -225,7 +241,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn every_bucket_is_opened_once_and_side_by_side() {
         let env = Env::seeded(1);
-        let store = Slow::new(&env);
+        let store = SlowStore::new(&env);
         let began = env.now();
         let shared = Buckets::open(&env, &store, &settings()).await.unwrap();
         assert_eq!(env.now().since(began), Duration::from_secs(1), "none waited for another");
@@ -240,8 +256,8 @@ mod tests {
         let ledger = Ledger::open(&shared, &settings()).await.unwrap();
         Leases::open(env.clone(), &shared, &lease_config()).await.unwrap();
         assert_eq!(store.opens(), 0);
-        let told = ledger.record("alpha", "t1", "done", Timestamp::UNIX_EPOCH).await;
-        assert!(told.is_ok());
+        let recorded = ledger.record("alpha", "t1", "done", Timestamp::UNIX_EPOCH).await;
+        assert!(recorded.is_ok());
         assert_eq!(shared.opened()[5].0, &LEDGER);
         assert_eq!(
             shared.opened()[5].1.index(&coordproto::key::KeyFilter::every(), env.now()).await.unwrap().names().count(),
@@ -249,9 +265,9 @@ mod tests {
         );
 
         // A different specification opens a bucket of its own.
-        let copies = BucketSettings { replicas: 3, ..settings() };
+        let replicated = BucketSettings { replicas: 3, ..settings() };
         assert!(matches!(
-            Ledger::open(&shared, &copies).await.map(drop),
+            Ledger::open(&shared, &replicated).await.map(drop),
             Err(OpenError::Replicas { have: 1, want: 3, .. })
         ));
         assert_eq!(store.opens(), 1);
@@ -260,49 +276,49 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_bucket_that_cannot_be_opened_fails_the_boot_and_loses_nothing() {
         let env = Env::seeded(1);
-        let store = Slow::new(&env);
+        let store = SlowStore::new(&env);
         let open = async || Buckets::open(&env, &store, &settings()).await.map(drop);
-        *store.dark.lock() = vec!["_budgets", "_leases"];
-        let dark = open().await.unwrap_err();
-        assert!(dark.is_retriable(), "{dark}");
+        *store.unreachable.lock() = vec!["_budgets", "_leases"];
+        let unreachable = open().await.unwrap_err();
+        assert!(unreachable.is_retriable(), "{unreachable}");
         assert_eq!(
-            dark.to_string(),
+            unreachable.to_string(),
             "2 buckets cannot be used; open b_leases: unknown: no answer in time; open b_budgets: unknown: no answer in time"
         );
         assert_eq!(store.under_way.load(Ordering::Relaxed), 0, "nothing is under way any more");
         for slot in SLOTS {
             let made =
                 store.below.open(&BucketSpec { age: Some(Duration::from_secs(1)), ..settings().spec(slot) }).await;
-            let stands = made.unwrap().age() == slot.age.of(&RetentionSettings::default());
-            assert_eq!(stands, ![LEASES.name, BUDGETS.name].contains(&slot.name), "{}", slot.name);
+            let has_configured_age = made.unwrap().age() == slot.age.of(&RetentionSettings::default());
+            assert_eq!(has_configured_age, ![LEASES.name, BUDGETS.name].contains(&slot.name), "{}", slot.name);
         }
 
         // Waiting does not add replicas, so this error comes before the retriable ones.
-        let (copies, store) = (BucketSettings { replicas: 3, ..settings() }, Slow::new(&env));
+        let (replicated, store) = (BucketSettings { replicas: 3, ..settings() }, SlowStore::new(&env));
         store.below.open(&settings().spec(&DUTIES)).await.unwrap();
-        *store.dark.lock() = vec!["_budgets", "_leases"];
-        let error = Buckets::open(&env, &store, &copies).await.map(drop).unwrap_err();
+        *store.unreachable.lock() = vec!["_budgets", "_leases"];
+        let error = Buckets::open(&env, &store, &replicated).await.map(drop).unwrap_err();
         assert!(!error.is_retriable(), "{error}");
         let short = OpenError::Replicas { bucket: "b_duties".to_owned(), have: 1, want: 3 };
         assert_eq!((error.failed.len(), &error.failed[0]), (3, &short), "{error}");
         for named in ["3 buckets ", "b_duties has 1 replica(s)", "configured for 3", "b_leases", "b_budgets"] {
             assert!(error.to_string().contains(named), "{error}");
         }
-        store.dark.lock().clear();
-        let error = Buckets::open(&env, &store, &copies).await.map(drop).unwrap_err();
+        store.unreachable.lock().clear();
+        let error = Buckets::open(&env, &store, &replicated).await.map(drop).unwrap_err();
         assert_eq!(error.failed, [short]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn first_calls_share_one_opening_and_a_failed_one_is_repeated() {
         let env = Env::seeded(1);
-        let store = Slow::new(&env);
+        let store = SlowStore::new(&env);
         let buckets = Buckets::open_slots(&env, &store, &settings(), &[]).await.unwrap();
-        let ledger = Ledger::<Slow>::on(buckets.of(&LEDGER).clone());
+        let ledger = Ledger::<SlowStore>::on(buckets.of(&LEDGER).clone());
         let record = async |trigger: u32| ledger.record("ada", &trigger.to_string(), "", Timestamp::UNIX_EPOCH).await;
         assert_eq!(store.opens(), 0);
 
-        *store.dark.lock() = vec!["_ledger"];
+        *store.unreachable.lock() = vec!["_ledger"];
         for answer in join_all((0..100).map(record)).await {
             let unknown = answer.unwrap_err().unknown().cloned().unwrap();
             assert_eq!((unknown.cause, unknown.landing), (Cause::Timeout, Landing::Settled));
@@ -311,7 +327,7 @@ mod tests {
         assert_eq!(store.opens(), 2);
         assert_eq!(buckets.of(&LEDGER).counts().answers.snapshot("ledger").unknown(), 100);
 
-        store.dark.lock().clear();
+        store.unreachable.lock().clear();
         assert_eq!(join_all((0..100).map(record)).await, vec![Ok(true); 100]);
         assert_eq!(store.opens(), 1);
     }
@@ -332,9 +348,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn what_no_broker_keeps_is_refused_before_anything_is_asked() {
         let env = Env::seeded(1);
-        let store = Slow::new(&env);
+        let store = SlowStore::new(&env);
         let (retention, short) = (RetentionSettings::default(), Duration::from_millis(20));
-        for (bad, told) in [
+        for (bad, expected) in [
             (
                 RetentionSettings { rate_window: short, ..retention },
                 "\"60ms for slot rate, 3 rate windows\": the broker keeps records for at least 100ms",
@@ -349,10 +365,10 @@ mod tests {
                 .await
                 .map(drop)
                 .unwrap_err();
-            assert!(!error.is_retriable() && error.to_string().contains(told), "{error}");
+            assert!(!error.is_retriable() && error.to_string().contains(expected), "{error}");
         }
-        let copies = BucketSettings { replicas: 2, ..settings() };
-        let error = Buckets::open(&env, &store, &copies).await.map(drop).unwrap_err().to_string();
+        let replicated = BucketSettings { replicas: 2, ..settings() };
+        let error = Buckets::open(&env, &store, &replicated).await.map(drop).unwrap_err().to_string();
         assert!(error.contains("replicas") && error.contains("1, 3 or 5"), "{error}");
         assert_eq!(store.opens(), 0);
     }

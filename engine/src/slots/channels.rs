@@ -30,7 +30,7 @@ const PURGES_AT_ONCE: usize = 16;
 const READS_AT_ONCE: usize = 64;
 
 /// How long one call may read by sequence. The next call goes on from there.
-const FIRST_READING_WITHIN: Duration = Duration::from_secs(300);
+const READ_BY_SEQUENCE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The channels of a fleet.
 pub type Channels<S> = Table<S, Channel>;
@@ -84,8 +84,8 @@ impl<S: Store> Channels<S> {
     pub async fn records(&self) -> Result<u64, Unknown> {
         operation::read(&self.slot, async {
             let bucket = self.slot.bucket().await?;
-            let standing = bucket.stream_state(bucket.deadline()).await;
-            Ok(standing.map_err(|unknown| unknown.during("count", CHANNELS.name))?.records)
+            let state = bucket.stream_state(bucket.deadline()).await;
+            Ok(state.map_err(|unknown| unknown.during("count", CHANNELS.name))?.records)
         })
         .await
     }
@@ -123,7 +123,7 @@ impl<S: Store> Channels<S> {
             })
             .await
         })
-        .no_if(|passage| matches!(passage, MessageAnswer::Closed(_)))
+        .no_if(|message| matches!(message, MessageAnswer::Closed(_)))
         .await
     }
 
@@ -159,7 +159,7 @@ impl<S: Store> Channels<S> {
         operation::list(&self.slot, listed).await
     }
 
-    /// The open channels of a bucket that is read by sequence, and the broker's clock.
+    /// The open channels of a bucket that is read by sequence, and the broker's clock. `None` if the caller must list all.
     async fn open_entries(&self) -> Result<Option<(Vec<TableEntry<Channel>>, Timestamp)>, Unknown> {
         let bucket = self.slot.bucket().await?;
         let filter = Channel::filter();
@@ -167,13 +167,15 @@ impl<S: Store> Channels<S> {
             return Ok(None);
         }
         let is_finished = |key: &Key, version: &KeyVersion| {
-            Self::entry(bucket, key.clone(), version.clone())
-                .is_none_or(|entry| entry.row.is_ok_and(|row| !row.record.is_open()))
+            // A removal marker, or a record of another table.
+            let Some(entry) = Self::entry(bucket, key.clone(), version.clone()) else { return true };
+            // An unreadable record stays in the listing, so that the caller reports it.
+            entry.row.is_ok_and(|row| !row.record.is_open())
         };
-        let by = bucket.env().now() + FIRST_READING_WITHIN;
+        let by = bucket.env().now() + READ_BY_SEQUENCE_TIMEOUT;
         let listed = unfinished::list(bucket, &filter, &ReadConsistency::Leader, is_finished, by).await?;
         let Some(Listing { entries, clock, .. }) = listed else { return Ok(None) };
-        // That listing shows no purge.
+        // That listing does not notice purges, so each of its channels is read again.
         let reads = stream::iter(entries).map(async |(key, _): (Key, KeyVersion)| {
             Ok::<_, Unknown>(bucket.get(&key).await?.and_then(|version| Self::entry(bucket, key, version)))
         });
@@ -191,14 +193,14 @@ impl<S: Store> Channels<S> {
     pub async fn purge(&self, closed_for: Duration) -> Result<u64, Unknown> {
         operation::list(&self.slot, async {
             let (entries, clock) = Box::pin(self.entries_older_than(closed_for)).await?;
-            let old = SignedDuration::try_from(closed_for).unwrap_or(SignedDuration::MAX);
+            let min_age = SignedDuration::try_from(closed_for).unwrap_or(SignedDuration::MAX);
             let mut due = Vec::new();
             for entry in entries {
                 let key = entry.key.clone();
                 let age = age(&entry, clock);
                 let row = entry.row()?;
                 // A closed channel never changes, so its last write is its close.
-                if !row.record.is_open() && age >= old {
+                if !row.record.is_open() && age >= min_age {
                     due.push((key, row.revision));
                 }
             }
@@ -210,14 +212,17 @@ impl<S: Store> Channels<S> {
                 })
                 .buffer_unordered(PURGES_AT_ONCE);
             let mut purged = 0;
-            let mut failed = None;
+            let mut first_failure = None;
             while let Some(result) = purges.next().await {
                 match result {
                     Ok(done) => purged += u64::from(done),
-                    Err(unknown) => failed = failed.or(Some(unknown)),
+                    Err(unknown) => first_failure = first_failure.or(Some(unknown)),
                 }
             }
-            failed.map_or(Ok(purged), Err)
+            match first_failure {
+                Some(unknown) => Err(unknown),
+                None => Ok(purged),
+            }
         })
         .await
     }

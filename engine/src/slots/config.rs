@@ -35,7 +35,7 @@ use crate::store::{
 };
 
 /// How long an activation spends on deleting old bodies after it succeeded.
-const DELETE_WITHIN: Duration = Duration::from_secs(2);
+const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The activations of a fleet. Clones share the bucket.
 pub struct Activations<S: Store> {
@@ -131,7 +131,7 @@ impl<S: Store> Activations<S> {
             proposal.check()?;
             let bucket = self.slot.bucket().await?;
             self.check_sizes(bucket, proposal, &body)?;
-            let activated = self.settle(proposal, &body, now).await;
+            let activated = self.write_body_and_pointer(proposal, &body, now).await;
             activated.map_err(|error| match error {
                 Error::Unknown(unknown) => unknown.during("activate", proposal.revision.as_str()).into(),
                 Error::BadArgument(error) => error.into(),
@@ -165,7 +165,7 @@ impl<S: Store> Activations<S> {
             let quorum = ReadConsistency::Quorum(bucket.barrier(bucket.deadline()).await.map_err(during)?);
             let listing = bucket.list(&KeyFilter::only(&self.pointer), &quorum, bucket.deadline()).await;
             let Some((_, version)) = listing.map_err(during)?.entries.pop() else { return Ok(None) };
-            Ok(self.read(&version).map_err(during)?.map(|current| current.target))
+            Ok(self.decode_pointer(&version).map_err(during)?.map(|current| current.target))
         })
         .no_if(Option::is_none)
         .await
@@ -195,7 +195,7 @@ impl<S: Store> Activations<S> {
     /// deleted the body.
     pub async fn payload(&self, revision: &str) -> Result<RevisionBody, Unknown> {
         operation::read(&self.slot, async {
-            self.fetch(revision).await.map_err(|unknown| unknown.during("payload", revision))
+            self.read_body(revision).await.map_err(|unknown| unknown.during("payload", revision))
         })
         .no_if(|payload| matches!(payload, RevisionBody::NotCurrent(_)))
         .await
@@ -207,16 +207,18 @@ impl<S: Store> Activations<S> {
         Ok(self.current().await?.map(|current| current.body))
     }
 
+    /// Checks both records before the first write, so that a pointer that is too large leaves no body behind.
     fn check_sizes(&self, bucket: &S::Bucket, proposal: &ActivationProposal, body: &Bytes) -> Result<(), BadArgument> {
         let named = |what| move |error| BadArgument { what, ..error };
         let body_key = body_key(&proposal.revision, &attempt(0))?;
         check_value(bucket, &body_key, &WriteContent::Value(body.clone())).map_err(named("body"))?;
         // The longest timestamp.
-        let pointer = pointer(proposal, attempt(0), Timestamp::MAX);
+        let pointer = pointer_record(proposal, attempt(0), Timestamp::MAX);
         check_value(bucket, &self.pointer, &WriteContent::Value(pointer.encode())).map_err(named("origin"))
     }
 
-    async fn settle(
+    /// Writes the body, and then moves the pointer. After a conflict, it deletes that body and begins again.
+    async fn write_body_and_pointer(
         &self,
         proposal: &ActivationProposal,
         body: &Bytes,
@@ -225,17 +227,20 @@ impl<S: Store> Activations<S> {
         let bucket = self.slot.bucket().await?;
         let mut seen = bucket.find(&self.pointer, bucket.deadline()).await?;
         for _ in 0..ROUNDS {
-            let current = seen.as_ref().map(|last| self.read(&last.version)).transpose()?.flatten();
+            let current = match &seen {
+                Some(newest) => self.decode_pointer(&newest.version)?,
+                None => None,
+            };
             if let Some(CurrentPointer { target, .. }) = &current
                 && !proposal.admits(Some(&target.revision))
             {
                 return Ok(ActivationAnswer::Conflict(target.clone()));
             }
-            let instant = instant_after(current.map(|current| current.target.activated_at), now);
-            let pointer =
-                pointer(proposal, attempt(bucket.env().random()), instant.map_err(|cause| self.unknown(cause))?);
+            let activated_at = instant_after(current.map(|current| current.target.activated_at), now);
+            let attempt_id = attempt(bucket.env().random());
+            let pointer = pointer_record(proposal, attempt_id, activated_at.map_err(|cause| self.unknown(cause))?);
             let key = body_key(&pointer.revision, &pointer.attempt)?;
-            let stored = match write_over(bucket, &key, WriteContent::Value(body.clone()), None).await {
+            let body_revision = match write_over(bucket, &key, WriteContent::Value(body.clone()), None).await {
                 Ok(Ok(revision)) => revision,
                 // Another activation drew the same random id. Draw again.
                 Ok(Err(_)) => continue,
@@ -245,11 +250,11 @@ impl<S: Store> Activations<S> {
             };
             match write_over(bucket, &self.pointer, WriteContent::Value(pointer.encode()), seen.as_ref()).await? {
                 Ok(epoch) => {
-                    Self::delete_others(bucket, &key, epoch).await;
-                    return Ok(ActivationAnswer::Activated(target(pointer, epoch)));
+                    Self::delete_older_bodies(bucket, &key, epoch).await;
+                    return Ok(ActivationAnswer::Activated(active_revision(pointer, epoch)));
                 }
                 Err(found) => {
-                    Self::delete(bucket, &key, stored).await;
+                    Self::delete_body(bucket, &key, body_revision).await;
                     seen = found;
                 }
             }
@@ -257,8 +262,8 @@ impl<S: Store> Activations<S> {
         Err(self.unknown(Cause::Contended { rounds: ROUNDS }).into())
     }
 
-    async fn fetch(&self, revision: &str) -> Result<RevisionBody, Unknown> {
-        let mut missed = None;
+    async fn read_body(&self, revision: &str) -> Result<RevisionBody, Unknown> {
+        let mut missed_epoch = None;
         let bucket = self.slot.bucket().await?;
         for round in 0..ROUNDS {
             let current = match self.current().await? {
@@ -270,9 +275,11 @@ impl<S: Store> Activations<S> {
                 return Ok(RevisionBody::Body(body));
             }
             // The revision was activated again between the two reads, or one reply was stale.
-            if missed.replace(current.target.epoch) == Some(current.target.epoch) {
+            // A second miss at the same epoch points to a stale member, which needs time.
+            if missed_epoch == Some(current.target.epoch) {
                 back_off(bucket.env(), round, 0).await;
             }
+            missed_epoch = Some(current.target.epoch);
         }
         Err(self.unknown(Cause::Garbage("a pointer whose body is not found".into())))
     }
@@ -280,16 +287,16 @@ impl<S: Store> Activations<S> {
     async fn current(&self) -> Result<Option<CurrentPointer>, Unknown> {
         let bucket = self.slot.bucket().await?;
         let Some(version) = bucket.get(&self.pointer).await? else { return Ok(None) };
-        self.read(&version)
+        self.decode_pointer(&version)
     }
 
     /// Decodes a pointer. `None` for a marker.
-    fn read(&self, version: &KeyVersion) -> Result<Option<CurrentPointer>, Unknown> {
+    fn decode_pointer(&self, version: &KeyVersion) -> Result<Option<CurrentPointer>, Unknown> {
         let Some(value) = &version.value else { return Ok(None) };
         let record = PointerRecord::decode(value).map_err(|cause| self.unknown(cause))?;
         let body = body_key(&record.revision, &record.attempt);
         let body = body.map_err(|error| self.unknown(Cause::undecodable(error)))?;
-        Ok(Some(CurrentPointer { target: target(record, version.revision), body }))
+        Ok(Some(CurrentPointer { target: active_revision(record, version.revision), body }))
     }
 
     /// An unknown about the pointer. The caller adds the operation.
@@ -298,8 +305,8 @@ impl<S: Store> Activations<S> {
     }
 
     /// Deletes all bodies older than the pointer at `epoch`, except the one at `current`.
-    async fn delete_others(bucket: &S::Bucket, current: &Key, epoch: u64) {
-        let by = bucket.env().now() + DELETE_WITHIN;
+    async fn delete_older_bodies(bucket: &S::Bucket, current: &Key, epoch: u64) {
+        let by = bucket.env().now() + DELETE_TIMEOUT;
         let deleted = bucket.env().within(by, async {
             let index = bucket.index(&bodies(), by).await?;
             for key in index.keys().filter(|key| key != current) {
@@ -311,8 +318,8 @@ impl<S: Store> Activations<S> {
     }
 
     /// Deletes the body of an attempt that did not move the pointer.
-    async fn delete(bucket: &S::Bucket, key: &Key, revision: u64) {
-        let by = bucket.env().now() + DELETE_WITHIN;
+    async fn delete_body(bucket: &S::Bucket, key: &Key, revision: u64) {
+        let by = bucket.env().now() + DELETE_TIMEOUT;
         let deleted = bucket.env().within(by, bucket.purge(key, revision)).await;
         Self::log_unknown(bucket, deleted.map(|deleted| deleted.map(drop)));
     }
@@ -327,13 +334,13 @@ impl<S: Store> Activations<S> {
     }
 }
 
-fn pointer(proposal: &ActivationProposal, attempt: String, activated_at: Timestamp) -> PointerRecord {
+fn pointer_record(proposal: &ActivationProposal, attempt: String, activated_at: Timestamp) -> PointerRecord {
     let revision = proposal.revision.clone();
     let origin = proposal.origin.clone();
     PointerRecord { revision, attempt, activated_at, origin }
 }
 
-fn target(record: PointerRecord, epoch: u64) -> ActiveRevision {
+fn active_revision(record: PointerRecord, epoch: u64) -> ActiveRevision {
     let PointerRecord { revision, activated_at, origin, .. } = record;
     ActiveRevision { revision, epoch, origin, activated_at }
 }
@@ -374,7 +381,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn activation_while_another_write_is_in_process_waits_until_its_deadline() {
         let env = Env::seeded(1);
-        let (store, under_way) = (MemoryStore::new(env.clone()), Arc::new(Mutex::new(0)));
+        let store = MemoryStore::new(env.clone());
+        let under_way = Arc::new(Mutex::new(0));
         let left = under_way.clone();
         let faulty = FaultyStore::new(store, env.clone(), move |call| {
             let mut left = left.lock();

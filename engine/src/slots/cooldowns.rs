@@ -65,16 +65,16 @@ impl<S: Store> Cooldowns<S> {
             let bucket = self.slot.bucket().await?.clone();
             let about = credential.to_string();
             let credential = credential.clone();
-            let (tell, told) = oneshot::channel();
+            let (result_sender, result) = oneshot::channel();
             // The other nodes need the cooldown even if the caller gives up.
             tasks::detach(async move {
                 let by = bucket.env().now() + REPORT_WITHIN;
-                let cooled = bucket.env().within(by, report(&bucket, &credential, until)).await;
-                let late = |_| Err(Unknown::in_flight("report", credential.to_string(), Cause::Timeout));
+                let reported = bucket.env().within(by, report(&bucket, &credential, until)).await;
+                let timed_out = |_| Err(Unknown::in_flight("report", credential.to_string(), Cause::Timeout));
                 // The caller may be gone.
-                let _ = tell.send(cooled.unwrap_or_else(late));
+                let _ = result_sender.send(reported.unwrap_or_else(timed_out));
             });
-            told.await.unwrap_or_else(|_| Err(Unknown::in_flight("report", about, Cause::Disconnected)))
+            result.await.unwrap_or_else(|_| Err(Unknown::in_flight("report", about, Cause::Disconnected)))
         })
         .await
     }
@@ -104,15 +104,15 @@ impl<S: Store> Cooldowns<S> {
 
 async fn report<B: Bucket>(bucket: &B, credential: &Credential, until: Timestamp) -> Result<Timestamp, Unknown> {
     let about = credential.to_string();
-    let cooled = modify(bucket, credential.key(), FirstRequest::Writing, ("report", &about), |found| {
+    let reported = modify(bucket, credential.key(), FirstRequest::Writing, ("report", &about), |found| {
         // Replace a record that cannot be read.
-        let stands = found.and_then(|value| CooldownRecord::decode(value).ok());
-        Ok(match stands {
+        let stored = found.and_then(|value| CooldownRecord::decode(value).ok());
+        Ok(match stored {
             Some(record) if record.until >= until => ModifyStep::Keep(record.until),
             _ => ModifyStep::Put(WriteContent::Value(CooldownRecord { until }.encode()), until),
         })
     });
-    cooled.await.map_err(|error| match error {
+    reported.await.map_err(|error| match error {
         Error::Unknown(unknown) => unknown,
         // The value has a fixed size, so the caller cannot make it smaller.
         Error::BadArgument(error) => Unknown::settled("report", &*about, Cause::TooLarge(error.to_string().into())),

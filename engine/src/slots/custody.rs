@@ -50,7 +50,7 @@ impl<S: Store> Custody<S> {
                 _ => CustodyAnswer::Keep,
             })
         })
-        .no_if(|copy| matches!(copy, CustodyAnswer::Delete(_)))
+        .no_if(|answer| matches!(answer, CustodyAnswer::Delete(_)))
         .await
     }
 }

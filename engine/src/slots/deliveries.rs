@@ -83,11 +83,12 @@ impl<S: Store> DeliveryClaims<S> {
     /// An empty source or id, a control character in one of them, or both too long for a key.
     pub fn attempt(&self, source: &str, id: &str) -> Result<DeliveryAttempt, BadArgument> {
         let key = claim::key(source, id)?;
-        let by = format!("{:016x}", self.slot.env().random());
-        Ok(DeliveryAttempt { key, about: format!("{source} {id}").into(), by })
+        let attempt_id = format!("{:016x}", self.slot.env().random());
+        Ok(DeliveryAttempt { key, about: format!("{source} {id}").into(), by: attempt_id })
     }
 
-    /// As [`DeliveryClaims::attempt`], under an id that a later process knows, too. It then finds the claim its own.
+    /// As [`DeliveryClaims::attempt`], with an id from the caller. A later process that uses the same id recognises the
+    /// claim as its own.
     ///
     /// # Errors
     /// As [`DeliveryClaims::attempt`].
@@ -142,9 +143,10 @@ impl<S: Store> DeliveryClaims<S> {
         operation::write(&self.slot, async {
             let bucket = self.slot.bucket().await?;
             modify(bucket, &attempt.key, FirstRequest::Reading, ("release", &attempt.about), |found| {
-                let own =
-                    found.and_then(|value| ClaimRecord::decode(value)).is_some_and(|record| record.is_by(&attempt.by));
-                Ok(if own { ModifyStep::Put(WriteContent::Removal, true) } else { ModifyStep::Keep(false) })
+                Ok(match found.and_then(|value| ClaimRecord::decode(value)) {
+                    Some(record) if record.is_by(&attempt.by) => ModifyStep::Put(WriteContent::Removal, true),
+                    _ => ModifyStep::Keep(false),
+                })
             })
             .await
         })

@@ -4,7 +4,7 @@
 //! deletes the record.
 //!
 //! When the result is unknown, the node does the work. Work done twice is limited and visible. Work that waits for the store
-//! is neither. A stale leader that misses a new record has the same effect. Work that must not repeat asks
+//! would be neither. A stale leader that misses a new record has the same effect. Work that must not repeat asks
 //! [`Ledger::worked_by_quorum`] first.
 //!
 //! A sealed outcome begins with its end and its time in plain text, so a missing key never makes a trigger run twice.
@@ -82,13 +82,14 @@ impl<S: Store> Ledger<S> {
             let bucket = self.slot.bucket().await?;
             let by = bucket.deadline();
             let reads = stream::iter(keys).map(async |(name, key): (String, Key)| {
-                let told = |unknown: Unknown| unknown.during("worked", format!("{scope} {name}"));
-                let Some(value) = bucket.read_rare(&key, by).await.map_err(told)?.and_then(|version| version.value)
+                let name_error = |unknown: Unknown| unknown.during("worked", format!("{scope} {name}"));
+                let Some(value) =
+                    bucket.read_rare(&key, by).await.map_err(name_error)?.and_then(|version| version.value)
                 else {
                     return Ok(None);
                 };
                 let record = LedgerRecord::decode(sealing::split(&value).0);
-                let record = record.map_err(|cause| told(Unknown::settled("worked", key.as_str(), cause)))?;
+                let record = record.map_err(|cause| name_error(Unknown::settled("worked", key.as_str(), cause)))?;
                 Ok(Some((name, record)))
             });
             let worked: Result<Vec<_>, Unknown> = reads.buffer_unordered(READS_AT_ONCE).try_collect().await;
@@ -104,19 +105,17 @@ impl<S: Store> Ledger<S> {
     /// As [`Ledger::worked`]. Unknown also without a quorum.
     pub async fn worked_by_quorum(&self, scope: &str, keys: &[&str]) -> Result<WorkedTriggers, Error> {
         operation::read(&self.slot, async {
-            let named = keys.iter().map(|name| Ok((ledger::key(scope, name)?, *name)));
-            let named: BTreeMap<Key, &str> = named.collect::<Result<_, BadArgument>>()?;
-            let keys = Vec::from_iter(named.keys().map(Key::as_str));
+            let names_by_key = keys.iter().map(|name| Ok((ledger::key(scope, name)?, *name)));
+            let names_by_key: BTreeMap<Key, &str> = names_by_key.collect::<Result<_, BadArgument>>()?;
+            let keys = Vec::from_iter(names_by_key.keys().map(Key::as_str));
             let mut worked = WorkedTriggers::default();
             let bucket = self.slot.bucket().await?;
             let found = Box::pin(written_once(bucket, &keys)).await;
             for (key, version) in found.map_err(|unknown| unknown.during("worked", scope))? {
-                let (Some(name), Some(value)) = (named.get(&key), version.value) else { continue };
+                let (Some(name), Some(value)) = (names_by_key.get(&key), version.value) else { continue };
                 let record = LedgerRecord::decode(sealing::split(&value).0);
-                worked.0.insert(
-                    (*name).to_owned(),
-                    record.map_err(|cause| Unknown::settled("worked", key.as_str(), cause))?,
-                );
+                let record = record.map_err(|cause| Unknown::settled("worked", key.as_str(), cause))?;
+                worked.0.insert((*name).to_owned(), record);
             }
             Ok(worked)
         })

@@ -17,7 +17,7 @@ use crate::safe_default::SafeDefault;
 use crate::store::{Bucket, ExpectedRevision, Store, WriteContent, operation};
 
 /// A key in the class of the pauses that no handle produces.
-const ALIGNS: &str = "seat_pause.watches.align";
+const ALIGNMENT_KEY: &str = "seat_pause.watches.align";
 
 /// The paused seats of a fleet.
 pub type SeatPauses<S> = Table<S, SeatPause>;
@@ -53,7 +53,7 @@ impl<S: Store> SeatPauses<S> {
         .await
     }
 
-    /// Makes the heartbeats of all watches of the pauses fall together, so that they wake the brokers once a second.
+    /// Makes the heartbeats of all watches of the pauses coincide, so that they wake the brokers once a second.
     ///
     /// A delivery restarts a watch's heartbeat timer. So this writes a removal marker that names no seat. Every watch reports it.
     ///
@@ -63,8 +63,8 @@ impl<S: Store> SeatPauses<S> {
     pub async fn align_watches(&self) -> Result<(), Error> {
         operation::write(&self.slot, async {
             let bucket = self.slot.bucket().await?;
-            let written = bucket.put(&Key::parse(ALIGNS)?, WriteContent::Removal, ExpectedRevision::Any).await;
-            written.map(drop).map_err(|error| error.during("align watches", ALIGNS))
+            let written = bucket.put(&Key::parse(ALIGNMENT_KEY)?, WriteContent::Removal, ExpectedRevision::Any).await;
+            written.map(drop).map_err(|error| error.during("align watches", ALIGNMENT_KEY))
         })
         .await
     }

@@ -82,8 +82,8 @@ impl<S: Store> RateValve<S> {
             if limit == 0 || start.is_none() {
                 return Ok(Permit::Refused);
             }
-            modify(bucket, &key, FirstRequest::Reading, ("allow", name), |stands| {
-                let record = stands.map(|value| RateRecord::decode(value)).transpose()?.unwrap_or_default();
+            modify(bucket, &key, FirstRequest::Reading, ("allow", name), |stored| {
+                let record = stored.map(|value| RateRecord::decode(value)).transpose()?.unwrap_or_default();
                 Ok(match record.take(limit) {
                     Some(record) => ModifyStep::Put(WriteContent::Value(record.encode()), Permit::Allowed),
                     None => ModifyStep::Keep(Permit::Refused),

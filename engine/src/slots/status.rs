@@ -5,10 +5,8 @@
 //!
 //! Uses [`crate::store`]. Tests: `tests/src/cases/status.rs`.
 
-use bytes::Bytes;
-use coordproto::answer::{Cause, Error, Unknown};
+use coordproto::answer::{Error, Unknown};
 use coordproto::key::KeyFilter;
-use coordproto::listing::KeyVersion;
 use coordproto::record::status::{self, StatusRecord};
 use coordproto::slot::STATUS;
 use jiff::Timestamp;
@@ -88,21 +86,14 @@ impl<S: Store> Statuses<S> {
         for (key, version) in listing.entries {
             // Ignore keys that name no node.
             let Some(node) = status::node(&key) else { continue };
-            match decode(&version) {
-                Some(Ok((report, reported_at))) => nodes.push(NodeStatus { node, report, reported_at }),
-                Some(Err(cause)) => {
-                    tracing::debug!(bucket = bucket.name(), node, %cause, "status_row_left_out");
-                }
-                None => {}
+            // Ignore removal markers.
+            let Some(value) = &version.value else { continue };
+            match StatusRecord::decode(value) {
+                Ok(report) => nodes.push(NodeStatus { node, report, reported_at: version.written }),
+                Err(cause) => tracing::debug!(bucket = bucket.name(), node, %cause, "status_row_left_out"),
             }
         }
         nodes.sort_by(|a, b| b.reported_at.cmp(&a.reported_at).then_with(|| a.node.cmp(&b.node)));
         Ok(FleetStatuses { nodes, clock: listing.clock })
     }
-}
-
-/// Decodes a report. `None` for a marker.
-fn decode(version: &KeyVersion) -> Option<Result<(StatusRecord, Timestamp), Cause>> {
-    let value: &Bytes = version.value.as_ref()?;
-    Some(StatusRecord::decode(value).map(|report| (report, version.written)))
 }

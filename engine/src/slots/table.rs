@@ -107,7 +107,11 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
     /// Unknown, also when one record cannot be read; the error names it. Only a cut-off leader gives a shorter list, for up
     /// to 20 s.
     pub async fn list(&self) -> Result<Vec<Row<R>>, Unknown> {
-        operation::list(&self.slot, async { Self::rows(self.entries("list").await?.0) }).await
+        operation::list(&self.slot, async {
+            let (entries, _) = self.entries("list").await?;
+            Self::sorted_rows(entries)
+        })
+        .await
     }
 
     /// As [`Table::list`], after one write that a quorum acknowledges. Use it to act on the absence of a record.
@@ -120,30 +124,39 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
             let barrier = bucket.barrier(bucket.deadline()).await;
             let barrier =
                 barrier.map_err(|unknown| unknown.during("list", format!("{} {}", R::SLOT.name, R::filter())))?;
-            Self::rows(self.certified("list", &ReadConsistency::Quorum(barrier)).await?.0)
+            let (entries, _) = self.list_entries("list", &ReadConsistency::Quorum(barrier)).await?;
+            Self::sorted_rows(entries)
         })
         .await
     }
 
-    /// Whether a write of this name leaves at most `most` records. Writers at the same moment can exceed that a little.
+    /// Whether a write of this name leaves at most `max_records` records. Writers at the same moment can exceed that a little.
     ///
     /// It takes one request, and a listing only near the limit.
     ///
     /// # Errors
     /// An invalid name. Unknown.
-    pub async fn has_room_for(&self, name: R::Name<'_>, most: usize) -> Result<bool, Error> {
+    pub async fn has_room_for(&self, name: R::Name<'_>, max_records: usize) -> Result<bool, Error> {
         let bucket = self.slot.bucket().await?;
         operation::read(&self.slot, async move {
             let state = bucket.stream_state(bucket.deadline()).await;
             // The leader's count includes removal markers.
             let held = state.map_err(|unknown| unknown.during("count", R::SLOT.name))?.records;
-            Ok(held < most as u64 || self.get(name).await?.is_some() || self.entries("count").await?.0.len() < most)
+            if held < max_records as u64 {
+                return Ok(true);
+            }
+            // A write over an existing record adds none.
+            if self.get(name).await?.is_some() {
+                return Ok(true);
+            }
+            let (entries, _) = self.entries("count").await?;
+            Ok(entries.len() < max_records)
         })
         .no_if(|has_room| !has_room)
         .await
     }
 
-    fn rows(entries: Vec<TableEntry<R>>) -> Result<Vec<Row<R>>, Unknown> {
+    fn sorted_rows(entries: Vec<TableEntry<R>>) -> Result<Vec<Row<R>>, Unknown> {
         let mut rows = entries.into_iter().map(TableEntry::row).collect::<Result<Vec<Row<R>>, Unknown>>()?;
         // Escaped keys sort differently from names.
         rows.sort_unstable_by(|a, b| a.record.name().cmp(&b.record.name()));
@@ -156,7 +169,7 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
     /// An invalid or too large record, before anything is sent. Unknown, also when the existing record cannot be read.
     pub async fn create(&self, record: &R) -> Result<CreateAnswer<R>, Error> {
         operation::write(&self.slot, async {
-            let key = valid(record)?;
+            let key = checked_key(record)?;
             let bucket = self.slot.bucket().await?;
             let created = create(bucket, &key, Self::encode(bucket, &key, record)?).await;
             let created = created.map_err(|error| error.during("create", key.as_str()))?;
@@ -172,7 +185,7 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
     /// An invalid or too large record, before anything is sent. Unknown.
     pub async fn put(&self, record: &R) -> Result<(), Error> {
         operation::write(&self.slot, async {
-            let key = valid(record)?;
+            let key = checked_key(record)?;
             let bucket = self.slot.bucket().await?;
             let stored = set(bucket, &key, Self::encode(bucket, &key, record)?).await;
             stored.map(drop).map_err(|error| error.during("put", key.as_str()))
@@ -186,7 +199,7 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
     /// As [`Table::create`].
     pub async fn update(&self, record: &R, revision: u64) -> Result<ChangeAnswer<R>, Error> {
         operation::write(&self.slot, async {
-            let key = valid(record)?;
+            let key = checked_key(record)?;
             let bucket = self.slot.bucket().await?;
             let changed =
                 replace(bucket, &key, WriteContent::Value(Self::encode(bucket, &key, record)?), revision).await;
@@ -284,7 +297,7 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
     /// Writes a record without a condition, in one request. Only for a record with one writer.
     #[doc(hidden)]
     pub async fn overwrite(&self, record: &R) -> Result<(), Error> {
-        let key = valid(record)?;
+        let key = checked_key(record)?;
         let bucket = self.slot.bucket().await?;
         let written = overwrite(bucket, &key, Self::encode(bucket, &key, record)?).await;
         written.map(drop).map_err(|error| error.during("put", key.as_str()))
@@ -295,21 +308,22 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
         &self,
         op: &'static str,
         name: R::Name<'_>,
-        begin: FirstRequest,
+        first_request: FirstRequest,
         mut decide: impl FnMut(Option<R>) -> ModifyStep<T, R>,
     ) -> Result<T, Error> {
         let key = R::key_of(name)?;
         let bucket = self.slot.bucket().await?;
         let decide = |value: Option<&Bytes>| {
-            Ok(match decide(value.map(|value| Self::decode(bucket, &key, value)).transpose()?) {
-                ModifyStep::Put(record, answer) => ModifyStep::Put(
-                    WriteContent::Value(Self::encode(bucket, &key, &record).map_err(|unknown| unknown.cause)?),
-                    answer,
-                ),
+            let current = value.map(|value| Self::decode(bucket, &key, value)).transpose()?;
+            Ok(match decide(current) {
+                ModifyStep::Put(record, answer) => {
+                    let value = Self::encode(bucket, &key, &record).map_err(|unknown| unknown.cause)?;
+                    ModifyStep::Put(WriteContent::Value(value), answer)
+                }
                 ModifyStep::Keep(answer) => ModifyStep::Keep(answer),
             })
         };
-        modify(bucket, &key, begin, (op, key.as_str()), decide).await
+        modify(bucket, &key, first_request, (op, key.as_str()), decide).await
     }
 
     /// The records that have not changed for `unchanged_for`, by the broker's clock. From 2,000 records on, some may have changed since.
@@ -344,7 +358,8 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
         scanned.map(|()| (entries, head.stream.clock))
     }
 
-    /// Lists for the maintenance. A mirror would hold every record until the next pass, which finds it too old.
+    /// As [`Table::entries`], and frees the mirror afterwards. The maintenance lists so rarely that a mirror would only take
+    /// memory, and be too old at the next listing.
     pub(super) async fn entries_once(&self) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
         let listed = self.entries("list").await;
         let bucket = self.slot.bucket().await?;
@@ -354,29 +369,30 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
 
     /// Every record, also unreadable ones, and the broker's clock at an instant during the listing.
     pub(super) async fn entries(&self, op: &'static str) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
-        self.certified(op, &ReadConsistency::Leader).await
+        self.list_entries(op, &ReadConsistency::Leader).await
     }
 
-    async fn certified(
+    async fn list_entries(
         &self,
         op: &'static str,
-        how: &ReadConsistency,
+        consistency: &ReadConsistency,
     ) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
         let filter = R::filter();
         let bucket = self.slot.bucket().await?;
         let by = bucket.env().now() + LIST_WITHIN;
-        let listing = bucket.list(&filter, how, by).await;
+        let listing = bucket.list(&filter, consistency, by).await;
         let listing = listing.map_err(|unknown| unknown.during(op, format!("{} {filter}", R::SLOT.name)))?;
-        Ok((
-            listing.entries.into_iter().filter_map(|(key, version)| Self::entry(bucket, key, version)).collect(),
-            listing.clock,
-        ))
+        let entries = listing.entries.into_iter().filter_map(|(key, version)| Self::entry(bucket, key, version));
+        Ok((entries.collect(), listing.clock))
     }
 
     /// `None` for a removal marker, and for a key of another kind.
     pub(super) fn entry(bucket: &S::Bucket, key: Key, version: KeyVersion) -> Option<TableEntry<R>> {
         let written = version.written;
-        let row = Row::live(Some(version)).filter(|_| R::is_key(&key))?;
+        let row = Row::live(Some(version))?;
+        if !R::is_key(&key) {
+            return None;
+        }
         let row = Self::decode(bucket, &key, &row.record).map(|record| Row { record, revision: row.revision });
         Some(TableEntry { key, written, row })
     }
@@ -389,6 +405,7 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
         if R::IS_SEALED { R::decode(key, &sealing::open(bucket, key, value)?) } else { R::decode(key, value) }
     }
 
+    /// Decodes a stored row. The error of an unreadable one names `op` and the key.
     #[doc(hidden)]
     pub fn read(bucket: &S::Bucket, op: &'static str, key: &Key, row: Row) -> Result<Row<R>, Unknown> {
         let record =
@@ -398,7 +415,7 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
 }
 
 /// The key of a valid record.
-fn valid<R: KeyedRecord>(record: &R) -> Result<Key, Error> {
+fn checked_key<R: KeyedRecord>(record: &R) -> Result<Key, Error> {
     record.check()?;
     Ok(record.key()?)
 }

@@ -238,7 +238,8 @@ impl<S: Store> Budgets<S> {
         let org = CappedScope { scope_key: self.org(), ceilings: caps.org };
         let Some(seat) = seat else { return vec![org] };
         let seat = CappedScope { scope_key: seat, ceilings: caps.seat };
-        // The scope that can refuse comes first. Otherwise a seat without room would briefly hold tokens that other seats need.
+        // A seat with a ceiling comes first. Otherwise one without room would briefly hold the company's tokens, which other
+        // seats need.
         if caps.seat == Ceilings::default() { vec![org, seat] } else { vec![seat, org] }
     }
 

@@ -27,7 +27,7 @@ impl<S: Store> Ledger<S> {
     }
 }
 
-/// Where the ids of one budget lie: the company's in the ledger, and a program's below its prefix, beside its counters.
+/// Where the ids of one budget are stored: the company's in the ledger, and a program's below its prefix, beside its records.
 #[derive(Clone)]
 pub(crate) struct ChargeIds<B> {
     slot: SlotBucket<B>,
@@ -41,7 +41,10 @@ impl<B: Bucket> ChargeIds<B> {
 
     fn key(&self, id: &str, stage: Option<ReservationStage>) -> Result<Key, BadArgument> {
         let key = key_of(id, stage)?;
-        Ok(self.prefix.as_ref().map(|prefix| prefix.key(&key)).unwrap_or(key))
+        Ok(match &self.prefix {
+            Some(prefix) => prefix.key(&key),
+            None => key,
+        })
     }
 
     /// The record that a reservation with this id has left.
@@ -58,28 +61,29 @@ impl<B: Bucket> ChargeIds<B> {
         .await
     }
 
-    /// As [`Ledger::note_charge`]. `own` keeps the attempt's last write, so that its next one needs no read.
+    /// As [`Ledger::note_charge`]. `own_version` keeps the attempt's last write, so that its next one needs no read.
     pub(crate) async fn note_charge_over(
         &self,
         id: &str,
         record: &ChargeRecord,
-        own: &mut Option<NewestVersion>,
+        own_version: &mut Option<NewestVersion>,
     ) -> Result<Option<ChargeRecord>, Error> {
         operation::write(&self.slot, async {
             let key = self.key(id, record.stage)?;
             let value = record.encode();
             let bucket = self.slot.bucket().await?;
-            let noted = change(bucket, &key, FirstRequest::Found(own.take()), None, |found| {
+            let noted = change(bucket, &key, FirstRequest::Found(own_version.take()), None, |found| {
                 let found = found.and_then(|version| version.value.as_deref());
                 Ok(match found.map(ChargeRecord::decode).transpose()? {
+                    // An earlier copy of this write was stored.
                     Some(found) if found == *record => ModifyStep::Keep(None),
                     Some(found) if !record.replaces(&found) => ModifyStep::Keep(Some(found)),
                     _ => ModifyStep::Put(WriteContent::Value(value.clone()), None),
                 })
             });
-            let (other, left) = noted.await.map_err(|error| error.during("note charge", id))?;
-            *own = left.last(bucket).filter(|_| other.is_none());
-            Ok(other)
+            let (kept_record, version) = noted.await.map_err(|error| error.during("note charge", id))?;
+            *own_version = version.last(bucket).filter(|_| kept_record.is_none());
+            Ok(kept_record)
         })
         .no_if(Option::is_some)
         .await

@@ -15,7 +15,7 @@
 //! - [`window`]: the calendar windows of a token budget, on a company's clock.
 //! - [`tally`]: counts a charge in a budget record, and admits or refuses it.
 //! - [`input`]: texts, durations, counts and sizes as people save and type them.
-//! - [`placement`]: which node holds which seat.
+//! - [`placement`]: each node's share of the seats, and which nodes may hold a seat.
 //! - [`batch`]: counts the charges of several processes in one write, each once.
 //! - [`reserve`]: holds tokens before a call, so that calls in flight cannot pass a ceiling.
 //! - [`jetstream`]: JetStream's requests and replies, and the table from error codes to the three answers.

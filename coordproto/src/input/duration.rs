@@ -9,9 +9,9 @@ use jiff::{SignedDuration, Span, SpanRelativeTo};
 use super::{InvalidInput, may_be_thousands};
 
 /// Keeps sums below 2^63 nanoseconds, so that a start plus a duration cannot overflow.
-const MOST: Duration = Duration::from_secs(100 * 365 * 86_400);
+const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-const FORM: &str = "write a number and a unit, such as 500ms, 90s, 1m30s, 1.5h, 1d or 1w";
+const DURATION_ADVICE: &str = "write a number and a unit, such as 500ms, 90s, 1m30s, 1.5h, 1d or 1w";
 
 /// Reads a duration of zero or more. A day has 24 hours. Only `0` needs no unit.
 ///
@@ -19,7 +19,7 @@ const FORM: &str = "write a number and a unit, such as 500ms, 90s, 1m30s, 1.5h, 
 /// A missing or unknown unit, an ambiguous spelling, a negative duration, or more than 100 years.
 pub fn duration(text: &str) -> Result<Duration, InvalidInput> {
     match unbounded(text)? {
-        duration if duration <= MOST => Ok(duration),
+        duration if duration <= DURATION_MAX => Ok(duration),
         _ => Err(too_long()),
     }
 }
@@ -29,7 +29,7 @@ pub fn duration(text: &str) -> Result<Duration, InvalidInput> {
 /// # Errors
 /// A missing or unknown unit, an ambiguous spelling, or a negative duration.
 pub fn capped_duration(text: &str) -> Result<Duration, InvalidInput> {
-    Ok(unbounded(text)?.min(MOST))
+    Ok(unbounded(text)?.min(DURATION_MAX))
 }
 
 fn unbounded(text: &str) -> Result<Duration, InvalidInput> {
@@ -53,7 +53,7 @@ fn signed(text: &str) -> Result<SignedDuration, InvalidInput> {
             _ if text.contains(['.', ',']) && text.contains(['d', 'w']) => "days and weeks take no fraction",
             _ => "this is no duration, or one of more than 100 years",
         };
-        return Err(InvalidInput::new(format!("{cause}; {FORM}")));
+        return Err(InvalidInput::new(format!("{cause}; {DURATION_ADVICE}")));
     };
     if span.get_years() != 0 || span.get_months() != 0 {
         return Err(InvalidInput::new("months and years have no fixed length; write days, such as 30d"));

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 /// The length of an escape such as `\ud83d`.
-const ESCAPE: usize = 6;
+const ESCAPE_LEN: usize = 6;
 
 /// A JSON text with the replacement character for each byte that is not UTF-8, and for each half of a surrogate pair.
 pub fn json_text(bytes: &[u8]) -> Cow<'_, str> {
@@ -13,9 +13,9 @@ pub fn json_text(bytes: &[u8]) -> Cow<'_, str> {
     let mut at = 0;
     while let Some(before) = text.as_bytes().get(at..).and_then(|rest| rest.iter().position(|byte| *byte == b'\\')) {
         at += before;
-        match (unit(&text, at), unit(&text, at + ESCAPE)) {
-            (Some(0xd800..0xdc00), Some(0xdc00..0xe000)) => at += 2 * ESCAPE,
-            (Some(0xd800..0xe000), _) => text.to_mut().replace_range(at..at + ESCAPE, r"\ufffd"),
+        match (utf16_unit(&text, at), utf16_unit(&text, at + ESCAPE_LEN)) {
+            (Some(0xd800..0xdc00), Some(0xdc00..0xe000)) => at += 2 * ESCAPE_LEN,
+            (Some(0xd800..0xe000), _) => text.to_mut().replace_range(at..at + ESCAPE_LEN, r"\ufffd"),
             _ => at += 2,
         }
     }
@@ -23,8 +23,8 @@ pub fn json_text(bytes: &[u8]) -> Cow<'_, str> {
 }
 
 /// The UTF-16 unit of an escape at this place.
-fn unit(text: &str, at: usize) -> Option<u16> {
-    u16::from_str_radix(text.get(at..at + ESCAPE)?.strip_prefix(r"\u")?, 16).ok()
+fn utf16_unit(text: &str, at: usize) -> Option<u16> {
+    u16::from_str_radix(text.get(at..at + ESCAPE_LEN)?.strip_prefix(r"\u")?, 16).ok()
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub fn text(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
 /// # Errors
 /// As [`text`].
 pub fn value(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
-    Ok(part(decode(bytes)?, trimmed))
+    Ok(trim_with(decode(bytes)?, trimmed))
 }
 
 /// As [`value`], but a text of several lines keeps its final newline.
@@ -41,7 +41,7 @@ pub fn value(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
 /// # Errors
 /// As [`text`].
 pub fn secret(bytes: &[u8]) -> Result<Cow<'_, str>, UnreadableText> {
-    Ok(part(decode(bytes)?, trimmed_if_one_line))
+    Ok(trim_with(decode(bytes)?, trimmed_if_one_line))
 }
 
 /// As [`trimmed`], but a text of several lines keeps its final newline. An SSH key is invalid without it.
@@ -56,10 +56,10 @@ pub fn trimmed(text: &str) -> &str {
     text.strip_suffix('\r').unwrap_or(text)
 }
 
-fn part(text: Cow<'_, str>, cut: impl Fn(&str) -> &str) -> Cow<'_, str> {
+fn trim_with(text: Cow<'_, str>, trim: impl Fn(&str) -> &str) -> Cow<'_, str> {
     match text {
-        Cow::Borrowed(text) => Cow::Borrowed(cut(text)),
-        Cow::Owned(text) => Cow::Owned(cut(&text).to_owned()),
+        Cow::Borrowed(text) => Cow::Borrowed(trim(text)),
+        Cow::Owned(text) => Cow::Owned(trim(&text).to_owned()),
     }
 }
 

@@ -107,13 +107,13 @@ pub fn next_one(into: &mut impl BufMut, after: u64) {
     into.put_slice(br#","next_by_subj":">"}"#);
 }
 
-/// `{"seq":..,"batch":..,"max_bytes":..,"next_by_subj":"<filter>"}`: up to `most` records after sequence `after`, in their
+/// `{"seq":..,"batch":..,"max_bytes":..,"next_by_subj":"<filter>"}`: up to `records_max` records after sequence `after`, in their
 /// order, and up to [`DRAIN_BYTES`].
-pub fn next_after(into: &mut impl BufMut, filter: &str, after: u64, most: usize) {
+pub fn next_after(into: &mut impl BufMut, filter: &str, after: u64, records_max: usize) {
     into.put_slice(br#"{"seq":"#);
     number(into, after.saturating_add(1));
     into.put_slice(br#","batch":"#);
-    number(into, most as u64);
+    number(into, records_max as u64);
     into.put_slice(br#","max_bytes":"#);
     number(into, DRAIN_BYTES as u64);
     into.put_slice(br#","next_by_subj":"#);
@@ -131,7 +131,8 @@ pub fn index(into: &mut impl BufMut, filter: &str) {
 /// The page of the subject index at `offset`. A key can move between pages: see [`crate::listing::PagedIndex`].
 pub fn index_page(into: &mut impl BufMut, filter: &str, offset: u64) {
     if offset == 0 {
-        return index(into, filter);
+        index(into, filter);
+        return;
     }
     into.put_slice(format!(r#"{{"offset":{offset},"subjects_filter":"#).as_bytes());
     quoted(into, filter);
@@ -174,12 +175,13 @@ fn number(into: &mut impl BufMut, number: u64) {
         digits[at] = b'0' + (rest % 10) as u8;
         rest /= 10;
         if rest == 0 {
-            return into.put_slice(&digits[at..]);
+            break;
         }
     }
+    into.put_slice(&digits[at..]);
 }
 
-/// A JSON string. Plain subjects, nearly all of them, skip the serialiser.
+/// Writes a JSON string. It escapes by hand, so that a request needs no serialiser.
 fn quoted(into: &mut impl BufMut, text: &str) {
     into.put_slice(b"\"");
     for byte in text.bytes() {

@@ -47,9 +47,9 @@ impl PointerRecord {
     /// A value that does not decode, or that lacks a required field. The current revision is then unknown.
     pub fn decode(value: &[u8]) -> Result<PointerRecord, Cause> {
         let record: PointerRecord = serde_json::from_slice(value).map_err(Cause::undecodable)?;
-        let stated = check_revision(&record.revision).and_then(|()| record.origin.check());
-        let named = stated.and_then(|()| body_key(&record.revision, &record.attempt));
-        named.map_err(Cause::undecodable)?;
+        check_revision(&record.revision).map_err(Cause::undecodable)?;
+        record.origin.check().map_err(Cause::undecodable)?;
+        body_key(&record.revision, &record.attempt).map_err(Cause::undecodable)?;
         Ok(record)
     }
 
@@ -110,9 +110,9 @@ impl ActivationProposal {
 
     /// Whether it may replace the current pointer. An expected revision conflicts with another revision, but not with a missing
     /// pointer.
-    pub fn admits(&self, standing: Option<&str>) -> bool {
-        let Some(standing) = standing else { return true };
-        !self.expect_absent && self.expect.as_deref().is_none_or(|expect| expect == standing)
+    pub fn admits(&self, active_revision: Option<&str>) -> bool {
+        let Some(active_revision) = active_revision else { return true };
+        !self.expect_absent && self.expect.as_deref().is_none_or(|expect| expect == active_revision)
     }
 }
 
@@ -280,7 +280,7 @@ mod tests {
             (None, true, true, false, false),
         ] {
             let proposal = ActivationProposal { expect: expect.map(str::to_owned), expect_absent, ..proposal.clone() };
-            let admitted = [None, Some("cfg-1"), Some("cfg-0")].map(|standing| proposal.admits(standing));
+            let admitted = [None, Some("cfg-1"), Some("cfg-0")].map(|active_revision| proposal.admits(active_revision));
             assert_eq!(admitted, [over_none, over_it, over_another], "{proposal:?}");
         }
     }

@@ -61,13 +61,13 @@ impl StatusRecord {
     }
 }
 
-/// `text`, truncated to `most` bytes at a character boundary, with [`CUT`] at its end. `most` is at least the length of
+/// `text`, truncated to `bytes_max` bytes at a character boundary, with [`CUT`] at its end. `bytes_max` is at least the length of
 /// [`CUT`].
-pub fn cut(text: &str, most: usize) -> Cow<'_, str> {
-    if text.len() <= most {
+pub fn cut(text: &str, bytes_max: usize) -> Cow<'_, str> {
+    if text.len() <= bytes_max {
         return Cow::Borrowed(text);
     }
-    let kept = text.floor_char_boundary(most.saturating_sub(CUT.len()));
+    let kept = text.floor_char_boundary(bytes_max.saturating_sub(CUT.len()));
     Cow::Owned(format!("{}{CUT}", &text[..kept]))
 }
 
@@ -103,8 +103,8 @@ mod tests {
         let wire = r#"{"epoch":41,"revision":"cfg-1","status":"ok"}"#;
         assert_eq!(clean.encode(), wire);
         assert_eq!(StatusRecord::decode(wire.as_bytes()).unwrap(), clean);
-        let most = StatusRecord { epoch: u64::MAX, status: ApplyStatus::Degraded, ..record() };
-        assert_eq!(StatusRecord::decode(&most.encode()).unwrap(), most);
+        let bytes_max = StatusRecord { epoch: u64::MAX, status: ApplyStatus::Degraded, ..record() };
+        assert_eq!(StatusRecord::decode(&bytes_max.encode()).unwrap(), bytes_max);
     }
 
     #[test]
@@ -153,9 +153,12 @@ mod tests {
     #[test]
     fn every_bound_holds() {
         for text in ["é".repeat(50), "🙂".repeat(50), "a🙂é".repeat(50)] {
-            for most in CUT.len()..text.len() {
-                let cut = cut(&text, most);
-                assert!(cut.len() <= most && cut.len() + 4 > most && cut.ends_with(CUT), "{most}: {cut}");
+            for bytes_max in CUT.len()..text.len() {
+                let cut = cut(&text, bytes_max);
+                assert!(
+                    cut.len() <= bytes_max && cut.len() + 4 > bytes_max && cut.ends_with(CUT),
+                    "{bytes_max}: {cut}"
+                );
             }
         }
     }

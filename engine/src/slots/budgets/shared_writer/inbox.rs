@@ -15,12 +15,12 @@ use futures_util::StreamExt;
 use tokio::sync::oneshot;
 
 use super::record_write::BatchToWrite;
-use super::{BUSY_REPLY_INTERVAL, HINT_TTL, SharedWriter, SilentWriter};
+use super::{BUSY_REPLY_INTERVAL, HINT_TTL, ProcessId, SharedWriter, SilentWriter};
 use crate::env::{Elapsed, Instant};
 use crate::failover;
 use crate::store::{Bucket, IncomingRequest};
 
-/// The pause after a write for other processes. Without it, a process that writes for itself could conflict every time.
+/// The pause after a write for other processes. It lets a process that writes for itself get through.
 const PAUSE_AFTER_WRITE: Duration = Duration::from_micros(300);
 
 /// How long the writer collects batches before it writes. It replies to them together, so their seats are written at the same
@@ -256,7 +256,7 @@ fn report_failure(taken: Vec<QueuedBatch>, unknown: &Unknown) {
 }
 
 impl QueuedBatch {
-    fn sender(&self) -> u64 {
+    fn sender(&self) -> ProcessId {
         self.batch.write.batch.sender
     }
 

@@ -35,7 +35,7 @@ pub enum Auth {
 /// refused, with any URL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tls {
-    /// A PEM file of certificate authorities, instead of the system's.
+    /// A PEM file of CA certificates, instead of the system's.
     pub ca: Option<PathBuf>,
     /// The client's own certificate and key.
     pub client: Option<ClientCertificate>,
@@ -65,7 +65,9 @@ pub struct AccessError {
 pub struct Access {
     urls: Vec<String>,
     pub(super) auth: Auth,
+    /// The TLS settings.
     pub tls: Tls,
+    /// The settings beyond the URLs, such as the prefix of the buckets.
     pub account: AccountSettings,
 }
 
@@ -90,22 +92,24 @@ impl Access {
     /// # Errors
     /// The invalid URL without its password, and the rule.
     pub fn external(urls: &str, credentials: Option<PathBuf>, tls: Tls) -> Result<Access, BadArgument> {
-        let mut plain = Vec::new();
+        let mut addresses = Vec::new();
         let mut auth = credentials.map(Auth::Credentials);
         for given in urls.split(',').map(str::trim) {
             let (url, user) = parse(given)?;
-            plain.push(url);
+            addresses.push(url);
             match (&auth, user) {
                 (_, None) => {}
                 (None, Some(user)) => auth = Some(user),
                 (Some(Auth::Credentials(_)), Some(_)) => {
-                    return Err(bad(given, "no user in the URL beside a credentials file"));
+                    return Err(bad_url(given, "no user in the URL beside a credentials file"));
                 }
                 (Some(known), Some(user)) if *known == user => {}
-                (Some(_), Some(_)) => return Err(bad(given, "the same user and password in every URL that has one")),
+                (Some(_), Some(_)) => {
+                    return Err(bad_url(given, "the same user and password in every URL that has one"));
+                }
             }
         }
-        Ok(Access { urls: plain, auth: auth.unwrap_or(Auth::Open), tls, account: AccountSettings::default() })
+        Ok(Access { urls: addresses, auth: auth.unwrap_or(Auth::Open), tls, account: AccountSettings::default() })
     }
 
     /// The addresses without user and password, for `ConnectOptions::connect`.
@@ -120,7 +124,7 @@ impl Access {
 
     /// The URLs with user and password, separated by commas, as [`Access::external`] reads them. Do not log them.
     pub fn exposed(&self) -> String {
-        let one = |url: &String| match &self.auth {
+        let with_login = |url: &String| match &self.auth {
             Auth::Password { user, password } => {
                 let escaped = |text| percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC);
                 let user = escaped(user);
@@ -129,7 +133,7 @@ impl Access {
             }
             Auth::Open | Auth::Credentials(_) => url.clone(),
         };
-        self.urls.iter().map(one).collect::<Vec<_>>().join(",")
+        self.urls.iter().map(with_login).collect::<Vec<_>>().join(",")
     }
 
     /// The client library's options with the credentials and TLS settings. All other options keep their defaults.
@@ -146,7 +150,7 @@ impl Access {
             Auth::Credentials(path) => {
                 let file = path.clone();
                 let text = tasks::blocking(move || input::value(file)).await;
-                // The library needs a line end after the last line.
+                // The library needs a newline after the last line.
                 let read = text.and_then(|text| options.credentials(&format!("{text}\n")));
                 options = read.map_err(failed("credentials file", path))?;
             }
@@ -173,6 +177,7 @@ impl Access {
     }
 }
 
+/// Adds the kind of a file and its path to an I/O error.
 pub fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> AccessError {
     let path = path.to_owned();
     move |source| AccessError { what, path, source }
@@ -187,29 +192,29 @@ pub async fn readable(what: &'static str, path: &Path) -> Result<(), AccessError
 /// Splits a URL into the address and the credentials.
 fn parse(given: &str) -> Result<(String, Option<Auth>), BadArgument> {
     if given.is_empty() {
-        return Err(bad(given, "one or more URLs, separated by commas, none of them empty"));
+        return Err(bad_url(given, "one or more URLs, separated by commas, none of them empty"));
     }
     if !given.starts_with("nats://") && !given.starts_with("tls://") {
-        return Err(bad(given, "a NATS URL starts with nats:// or tls://"));
+        return Err(bad_url(given, "a NATS URL starts with nats:// or tls://"));
     }
-    let address = given.parse::<ServerAddr>().map_err(|error| bad(given, &error.to_string()))?;
+    let address = given.parse::<ServerAddr>().map_err(|error| bad_url(given, &error.to_string()))?;
     let mut url = address.into_inner();
     if url.host_str().is_none_or(str::is_empty) {
-        return Err(bad(given, "a NATS URL names a host"));
+        return Err(bad_url(given, "a NATS URL names a host"));
     }
     if !matches!(url.path(), "" | "/") || url.query().is_some() || url.fragment().is_some() {
-        return Err(bad(given, "a NATS URL ends after the port"));
+        return Err(bad_url(given, "a NATS URL ends after the port"));
     }
     let decoded = |text: &str| {
         percent_decode_str(text)
             .decode_utf8()
             .map(|text| text.into_owned())
-            .map_err(|_| bad(given, "user and password are UTF-8 once percent-decoded"))
+            .map_err(|_| bad_url(given, "user and password are UTF-8 once percent-decoded"))
     };
     let auth = match (url.username(), url.password()) {
         ("", None) => None,
         ("", Some(_)) | (_, None) => {
-            return Err(bad(
+            return Err(bad_url(
                 given,
                 "a user comes with a password, and a password with a user; a token has its own setting",
             ));
@@ -219,12 +224,12 @@ fn parse(given: &str) -> Result<(String, Option<Auth>), BadArgument> {
         }
     };
     let cleared = url.set_username("").and_then(|()| url.set_password(None));
-    cleared.map_err(|()| bad(given, "a NATS URL names a host"))?;
+    cleared.map_err(|()| bad_url(given, "a NATS URL names a host"))?;
     Ok((url.as_str().trim_end_matches('/').to_owned(), auth))
 }
 
 /// The error for one URL. Hides everything before the host.
-fn bad(given: &str, rule: &str) -> BadArgument {
+fn bad_url(given: &str, rule: &str) -> BadArgument {
     let shown = match (given.find("://"), given.rfind('@')) {
         (Some(scheme), Some(at)) if scheme < at => format!("{}***{}", &given[..scheme + 3], &given[at..]),
         (None, Some(at)) => format!("***{}", &given[at..]),

@@ -32,9 +32,11 @@ pub(super) enum OtherLogin {
 pub struct AccountSettings {
     pub(super) login: Option<OtherLogin>,
     pub(super) tls_first: bool,
+    /// Which certificate to accept from a server of an embedded cluster.
     pub trust: Option<CertificateTrust>,
     domain: Option<String>,
     prefix: Option<String>,
+    /// The size of every bucket that has none in `slot_bytes`.
     bytes: Option<u64>,
     slot_bytes: BTreeMap<&'static str, u64>,
 }
@@ -45,7 +47,7 @@ impl Access {
     /// # Errors
     /// The access has a login already.
     pub fn with_password(mut self, user: &str, password: Secret) -> Result<Access, BadArgument> {
-        self.has_no_login("password")?;
+        self.check_no_login("password")?;
         self.auth = Auth::Password { user: user.to_owned(), password };
         Ok(self)
     }
@@ -55,7 +57,7 @@ impl Access {
     /// # Errors
     /// The access has a login already.
     pub fn with_token(mut self, token: Secret) -> Result<Access, BadArgument> {
-        self.has_no_login("token")?;
+        self.check_no_login("token")?;
         self.account.login = Some(OtherLogin::Token(token));
         Ok(self)
     }
@@ -65,7 +67,7 @@ impl Access {
     /// # Errors
     /// The access has a login already, or the text is not a user's seed.
     pub fn with_nkey(mut self, seed: Secret) -> Result<Access, BadArgument> {
-        self.has_no_login("nkey")?;
+        self.check_no_login("nkey")?;
         if !seed.expose().starts_with("SU") || seed.expose().len() != SEED_BYTES {
             return Err(BadArgument::new("NATS nkey", "***", "a user's seed starts with SU and has 58 characters"));
         }
@@ -157,7 +159,7 @@ impl Access {
         self
     }
 
-    fn has_no_login(&self, kind: &str) -> Result<(), BadArgument> {
+    fn check_no_login(&self, kind: &str) -> Result<(), BadArgument> {
         if self.auth == Auth::Open && self.account.login.is_none() {
             return Ok(());
         }

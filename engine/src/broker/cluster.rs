@@ -21,9 +21,9 @@ use super::routes::Routes;
 use super::{BrokerError, ClusterOptions, DataLocation, StreamStorage, SyncInterval, kept, series};
 use crate::env::Env;
 
-/// How long a slow member may delay the start of the next one. Later members dial the earlier ones (see `config`), and
+/// How long a slow member may delay the start of the next one. Later members dial the earlier ones (see `routes`), and
 /// retry only after a second.
-const ONE_BY_ONE: Duration = Duration::from_secs(1);
+const MEMBER_START_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An embedded NATS with one, three or five servers on loopback.
 ///
@@ -38,7 +38,7 @@ pub struct EmbeddedCluster {
     storage: StreamStorage,
     exits: watch::Receiver<Vec<ServerExit>>,
     /// An unused port that members advertise when tests provide the routes.
-    _nowhere: Option<ReservedPort>,
+    _refusing_port: Option<ReservedPort>,
     env: Env,
 }
 
@@ -56,14 +56,14 @@ impl EmbeddedCluster {
         let cluster = Box::pin(EmbeddedCluster::assemble(settings, env)).await?;
         for member in &cluster.members {
             member.launch()?;
-            let one = std::slice::from_ref(member);
-            match ReadinessProber::new(one, &cluster.env, 0).until_answering(ONE_BY_ONE).await {
+            let only_member = std::slice::from_ref(member);
+            match ReadinessProber::new(only_member, &cluster.env, 0).until_answering(MEMBER_START_TIMEOUT).await {
                 // Wait for a slow member together with the others. The error then describes all of them.
                 Ok(()) | Err(BrokerError::NotReady { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
-        cluster.serving(0, within).await?;
+        cluster.wait_until_serving(0, within).await?;
         let took_ms = u64::try_from(cluster.env.now().since(began).as_millis()).unwrap_or(u64::MAX);
         let members = cluster.members.len();
         let directory = cluster.directory.path();
@@ -75,7 +75,7 @@ impl EmbeddedCluster {
 
     /// Prepares everything except the processes.
     async fn assemble(settings: ClusterOptions, env: Env) -> Result<EmbeddedCluster, BrokerError> {
-        let ClusterOptions { members: count, store, sync, ready_within, lookup, routes: reach } = settings;
+        let ClusterOptions { members: count, store, sync, ready_within, lookup, routes: routing } = settings;
         let binary = resolve(&lookup, &env).await?;
         let (directory, storage) = match &store {
             DataLocation::Kept(path) => (BrokerDirectory::kept(path, count, &env).await?, StreamStorage::File),
@@ -92,32 +92,41 @@ impl EmbeddedCluster {
         }
         let system_error = |attempt| move |source| BrokerError::System { attempt, source };
         let reserve = || ReservedPort::reserve().map_err(system_error("reserve a loopback port"));
-        let (passwords, clients): (_, Vec<ReservedPort>) = match &store {
-            DataLocation::Kept(_) => {
-                let port = |index| kept::client_port(&directory.member(&format!("n{}", index + 1))?, 0);
-                (kept::passwords(directory.path())?, (0..count).map(port).collect::<Result<_, _>>()?)
-            }
+        let passwords = match &store {
+            DataLocation::Kept(_) => kept::passwords(directory.path())?,
             DataLocation::Temporary | DataLocation::Memory => {
-                let passwords = ServerPasswords::random().map_err(system_error("draw a password"))?;
-                (passwords, (0..count).map(|_| reserve()).collect::<Result<_, _>>()?)
+                ServerPasswords::random().map_err(system_error("draw a password"))?
             }
         };
-        let routes: Vec<ReservedPort> =
-            (0..if count == 1 { 0 } else { count }).map(|_| reserve()).collect::<Result<_, _>>()?;
-        let nowhere = match reach {
+        let mut client_ports = Vec::new();
+        for index in 0..usize::from(count) {
+            client_ports.push(match &store {
+                DataLocation::Kept(_) => kept::client_port(&directory.member(&member_name(index))?, 0)?,
+                DataLocation::Temporary | DataLocation::Memory => reserve()?,
+            });
+        }
+        let mut routes = Vec::new();
+        if count > 1 {
+            for _ in 0..count {
+                routes.push(reserve()?);
+            }
+        }
+        let refusing_port = match routing {
             Routes::Direct => None,
             Routes::Through(_) => Some(reserve()?),
         };
         let listening: Vec<_> = routes.iter().map(ReservedPort::address).collect();
-        let urls: Vec<String> = clients.iter().map(|port| member::url(port.address())).collect();
+        let urls: Vec<String> = client_ports.iter().map(|port| member::url(port.address())).collect();
 
         let (exit_sender, exits) = watch::channel(Vec::new());
-        let spawner = ProcessSpawner::start(directory.lock().clone(), false).map_err(system_error("start a thread"))?;
+        let hands_over = false;
+        let spawner =
+            ProcessSpawner::start(directory.lock().clone(), hands_over).map_err(system_error("start a thread"))?;
         let spawner = Arc::new(spawner);
-        let mut members = Vec::with_capacity(clients.len());
+        let mut members = Vec::with_capacity(client_ports.len());
         let mut routes = routes.into_iter();
-        for (index, client) in clients.into_iter().enumerate() {
-            let name = format!("n{}", index + 1);
+        for (index, client) in client_ports.into_iter().enumerate() {
+            let name = member_name(index);
             let home = directory.member(&name)?;
             if matches!(store, DataLocation::Kept(_)) {
                 series::claim(&home, &binary)?;
@@ -130,15 +139,15 @@ impl EmbeddedCluster {
                 cluster: "crewlet",
                 listen: route.address(),
                 members: listening.len(),
-                dialled: reach.dialled(index, &listening),
-                advertised: nowhere.as_ref().map(|port| port.address().to_string()),
-                clients_roam: nowhere.is_none(),
+                dialled: routing.dialled(index, &listening),
+                advertised: refusing_port.as_ref().map(|port| port.address().to_string()),
+                clients_roam: refusing_port.is_none(),
                 clients_at: None,
                 instead: std::collections::BTreeMap::new(),
                 redials: 0,
                 tls: None,
             });
-            let written = ServerConfig {
+            let server_config = ServerConfig {
                 name: &name,
                 client: client.address(),
                 jetstream: true,
@@ -146,13 +155,13 @@ impl EmbeddedCluster {
                 sync,
                 passwords: &passwords,
             };
-            written.write(&config).map_err(directory::failed("write", &config))?;
-            let through = |user, password| Access::embedded(vec![urls[index].clone()], user, password);
+            server_config.write(&config).map_err(directory::failed("write", &config))?;
+            let access_as = |user, password| Access::embedded(vec![urls[index].clone()], user, password);
             members.push(ClusterMember {
                 index,
-                user: through(USER, &passwords.user),
-                trial: through(TRIAL_USER, &passwords.trial),
-                system: through(SYSTEM_USER, &passwords.system),
+                user: access_as(USER, &passwords.user),
+                trial: access_as(TRIAL_USER, &passwords.trial),
+                system: access_as(SYSTEM_USER, &passwords.system),
                 slot: ServerProcess::new(&name, &env, exit_sender.clone()),
                 name,
                 binary: binary.path.clone(),
@@ -167,7 +176,7 @@ impl EmbeddedCluster {
         }
         let access = Access::embedded(urls.clone(), USER, &passwords.user);
         let system = Access::embedded(urls, SYSTEM_USER, &passwords.system);
-        Ok(EmbeddedCluster { members, directory, access, system, storage, exits, _nowhere: nowhere, env })
+        Ok(EmbeddedCluster { members, directory, access, system, storage, exits, _refusing_port: refusing_port, env })
     }
 
     /// The servers, in order of their names.
@@ -211,13 +220,13 @@ impl EmbeddedCluster {
     /// # Errors
     /// If it takes longer than `within`, with the progress so far; or if a server ends meanwhile.
     pub async fn ready(&self, within: Duration) -> Result<(), BrokerError> {
-        let since = self.exits.borrow().len();
-        self.serving(since, within).await
+        let earlier_exits = self.exits.borrow().len();
+        self.wait_until_serving(earlier_exits, within).await
     }
 
-    /// `since` is the number of exits before the wait. A later unexpected exit ends the wait.
-    async fn serving(&self, since: usize, within: Duration) -> Result<(), BrokerError> {
-        ReadinessProber::new(&self.members, &self.env, since).until_serving(self.storage, within).await
+    /// `earlier_exits` is the number of exits before the wait. A later unexpected exit ends the wait.
+    async fn wait_until_serving(&self, earlier_exits: usize, within: Duration) -> Result<(), BrokerError> {
+        ReadinessProber::new(&self.members, &self.env, earlier_exits).until_serving(self.storage, within).await
     }
 
     /// Stops every server (SIGTERM, and SIGKILL after 10 s), and deletes a temporary directory.
@@ -228,6 +237,10 @@ impl EmbeddedCluster {
         let stopped = join_all(self.members.iter().map(ClusterMember::terminate)).await;
         stopped.into_iter().collect()
     }
+}
+
+fn member_name(index: usize) -> String {
+    format!("n{}", index + 1)
 }
 
 impl ClusterOptions {

@@ -37,9 +37,13 @@ const ROUTE_PINGS: &str = "  ping_interval: \"5s\"\n  ping_max: 4\n";
 
 /// The passwords of the accounts, and of the routes.
 pub struct ServerPasswords {
+    /// The password of [`USER`].
     pub user: Secret,
+    /// The password of [`TRIAL_USER`].
     pub trial: Secret,
+    /// The password of [`SYSTEM_USER`].
     pub system: Secret,
+    /// The password with which servers connect to each other.
     pub route: Secret,
 }
 
@@ -53,6 +57,7 @@ impl ServerPasswords {
 /// The settings of one server's file.
 pub struct ServerConfig<'a> {
     pub name: &'a str,
+    /// Where the server listens for clients.
     pub client: SocketAddr,
     /// Whether the server stores streams. One without JetStream sends its clients' requests to the members.
     pub jetstream: bool,
@@ -64,7 +69,9 @@ pub struct ServerConfig<'a> {
 
 /// The routes of one server.
 pub struct RouteConfig<'a> {
+    /// The cluster's name.
     pub cluster: &'a str,
+    /// Where the server listens for other servers.
     pub listen: SocketAddr,
     /// The number of servers with JetStream.
     pub members: usize,
@@ -91,7 +98,7 @@ pub struct RouteTls {
     pub certificate: PathBuf,
     /// Its key.
     pub key: PathBuf,
-    /// The authorities that sign the nodes' certificates.
+    /// The CAs that sign the nodes' certificates.
     pub ca: PathBuf,
 }
 
@@ -103,8 +110,10 @@ impl RouteConfig<'_> {
         let host = if self.listen.ip().is_unspecified() { Ipv4Addr::LOCALHOST.into() } else { self.listen.ip() };
         let own = SocketAddr::new(host, self.listen.port()).to_string();
         let entry = |index: usize| {
-            let usual = (self.dialled.get(index).unwrap_or(&own), password);
-            let (address, password) = self.instead.get(&index).map_or(usual, |(to, other)| (to, other.expose()));
+            let (address, password) = match self.instead.get(&index) {
+                Some((address, password)) => (address, password.expose()),
+                None => (self.dialled.get(index).unwrap_or(&own), password),
+            };
             format!("    \"nats-route://{ROUTE_USER}:{password}@{address}/{index}\"\n")
         };
         let routes: String = (0..self.members.max(self.dialled.len())).map(entry).collect();
@@ -157,6 +166,7 @@ fn quoted(text: &str) -> String {
 }
 
 impl ServerConfig<'_> {
+    /// The text of the file. It contains the passwords.
     pub fn render(&self) -> String {
         let sync = match self.sync {
             SyncInterval::Always => "always".to_owned(),
@@ -175,7 +185,8 @@ impl ServerConfig<'_> {
         let system = system.expose();
         let listener = self.routes.as_ref().and_then(|routes| routes.clients_at.as_ref().zip(routes.tls));
         let users = if listener.is_some() { format!("include \"{USERS_FILE}\"") } else { users(user, &[]) };
-        let (import, export) = if self.jetstream { ("", "") } else { (API_IMPORT, API_EXPORT) };
+        let import = if self.jetstream { "" } else { API_IMPORT };
+        let export = if self.jetstream { "" } else { API_EXPORT };
         // Never rename an account: its name is part of the streams' path on disk. The readiness check has its own account.
         // A server deletes an account's directory after its last stream. A new stream would fail at that moment ("error
         // creating store for stream", 10049).
@@ -232,7 +243,8 @@ mod tests {
 
     #[test]
     fn sync_interval_is_not_cut_to_milliseconds() {
-        let (passwords, client) = (ServerPasswords::random().unwrap(), ports(4222)[0]);
+        let passwords = ServerPasswords::random().unwrap();
+        let client = ports(4222)[0];
         for (micros, written) in [(2_000, "2ms"), (1_500, "1500000ns")] {
             let sync = SyncInterval::Every(std::time::Duration::from_micros(micros));
             let config = ServerConfig { name: "n", client, jetstream: true, routes: None, sync, passwords: &passwords };
@@ -255,7 +267,9 @@ mod tests {
             redials: 0,
             tls: None,
         };
-        let (sync, client, routes) = (SyncInterval::Always, listening[own], Some(routes));
+        let sync = SyncInterval::Always;
+        let client = listening[own];
+        let routes = Some(routes);
         let text = ServerConfig { name: "n", client, jetstream: true, routes, sync, passwords: &passwords }.render();
         let listed = text.lines().filter(|line| line.contains("nats-route://")).map(str::to_owned).collect();
         (text, listed)
@@ -276,10 +290,12 @@ mod tests {
     /// Each pair of members has one route, and the file contains no other address.
     #[test]
     fn members_whose_routes_are_somebody_elses_learn_of_no_other_way() {
-        let (listening, instead) = (ports(1), ports(101));
+        let listening = ports(1);
+        let instead = ports(101);
         let asked = Arc::new(Mutex::new(Vec::new()));
         let through = Routes::Through(Arc::new({
-            let (asked, instead) = (asked.clone(), instead.clone());
+            let asked = asked.clone();
+            let instead = instead.clone();
             move |route| {
                 asked.lock().push(route);
                 instead[route.to]

@@ -18,13 +18,13 @@ use super::{BrokerError, kept};
 use crate::env::Env;
 
 /// How long to wait for the lock. The members of a killed parent hold it until they have ended.
-const LOCK_WITHIN: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long such a member may take to hand its buckets over. Then it is killed.
-const HAND_OVER_WITHIN: Duration = Duration::from_secs(5);
-const LOCK_RETRY: Duration = Duration::from_millis(20);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
+const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The prefix of temporary directories.
-const TEMPORARY: &str = "crewlet-broker-";
+const TEMPORARY_PREFIX: &str = "crewlet-broker-";
 
 /// A locked directory.
 pub struct BrokerDirectory {
@@ -39,7 +39,7 @@ impl BrokerDirectory {
     pub async fn temporary(env: &Env) -> Result<BrokerDirectory, BrokerError> {
         sweep(&std::env::temp_dir());
         let temporary = tempfile::Builder::new()
-            .prefix(TEMPORARY)
+            .prefix(TEMPORARY_PREFIX)
             .tempdir()
             .map_err(failed("create a directory in", &std::env::temp_dir()))?;
         let path = temporary.path().to_owned();
@@ -51,13 +51,13 @@ impl BrokerDirectory {
     /// number is refused later.
     pub async fn kept(path: &Path, members: u8, env: &Env) -> Result<BrokerDirectory, BrokerError> {
         let path = std::path::absolute(path).map_err(failed("find", path))?;
-        private(&path)?;
+        create_private(&path)?;
         let lock = lock(&path, env).await?;
-        let size = path.join("members");
-        match kept::read_filled(&size, &members.to_string())? {
+        let members_file = path.join("members");
+        match kept::read_filled(&members_file, &members.to_string())? {
             Some(written) if written == members.to_string() => {}
             Some(written) => return Err(BrokerError::OtherSize { path, written, asked: members }),
-            None => kept::keep(&path, &size, &members.to_string())?,
+            None => kept::keep(&path, &members_file, &members.to_string())?,
         }
         Ok(BrokerDirectory { path, lock, _temporary: None })
     }
@@ -75,12 +75,12 @@ impl BrokerDirectory {
     /// Creates a subdirectory that only its owner can read.
     pub fn member(&self, name: &str) -> Result<PathBuf, BrokerError> {
         let path = self.path.join(name);
-        private(&path)?;
+        create_private(&path)?;
         Ok(path)
     }
 }
 
-fn private(path: &Path) -> Result<(), BrokerError> {
+fn create_private(path: &Path) -> Result<(), BrokerError> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed("create", path))
 }
 
@@ -90,48 +90,52 @@ fn private(path: &Path) -> Result<(), BrokerError> {
 fn sweep(parent: &Path) {
     let Ok(entries) = fs::read_dir(parent) else { return };
     for path in entries.filter_map(|entry| Some(entry.ok()?.path())) {
-        let ours = path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with(TEMPORARY));
-        if ours && is_given_up(&path.join("lock")) && fs::remove_dir_all(&path).is_ok() {
+        let is_temporary =
+            path.file_name().and_then(|name| name.to_str()).is_some_and(|name| name.starts_with(TEMPORARY_PREFIX));
+        if is_temporary && is_abandoned(&path.join("lock")) && fs::remove_dir_all(&path).is_ok() {
             tracing::info!(path = %path.display(), "broker_directory_swept");
         }
     }
 }
 
-fn is_given_up(lock: &Path) -> bool {
+fn is_abandoned(lock: &Path) -> bool {
     let Ok(mut file) = File::options().read(true).write(true).open(lock) else { return false };
     let mut holder = String::new();
     file.try_lock().is_ok() && file.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty()
 }
 
+/// Takes the directory's lock. If its holder has died, this waits for the holder's server to end, and finally kills that server.
 async fn lock(dir: &Path, env: &Env) -> Result<Arc<File>, BrokerError> {
     let path = dir.join("lock");
     let mut options = File::options();
     let mut file =
         options.read(true).write(true).create(true).truncate(false).open(&path).map_err(failed("open", &path))?;
     let began = env.now();
-    let mut until = env.now() + LOCK_WITHIN;
-    // A process loses its working directory before the kernel frees its locks.
+    let mut until = env.now() + LOCK_TIMEOUT;
+    // A process loses its working directory before the kernel frees its locks, so a dead holder gets one more wait.
     let mut may_be_exiting = true;
     loop {
         match file.try_lock() {
             Ok(()) => break,
-            Err(TryLockError::WouldBlock) if env.now() < until => env.sleep(LOCK_RETRY).await,
+            Err(TryLockError::WouldBlock) if env.now() < until => env.sleep(LOCK_RETRY_INTERVAL).await,
             Err(TryLockError::WouldBlock) => {
                 let mut holder = String::new();
                 file.rewind().and_then(|()| file.read_to_string(&mut holder)).map_err(failed("read", &path))?;
+                let holder = holder.trim();
                 let waited = env.now().since(began);
-                if let Some(server) = orphan(dir, holder.trim()).filter(|_| waited < HAND_OVER_WITHIN * 2) {
-                    if waited >= HAND_OVER_WITHIN {
+                if let Some(server) = find_orphaned_server(dir, holder)
+                    && waited < HAND_OVER_TIMEOUT * 2
+                {
+                    if waited >= HAND_OVER_TIMEOUT {
                         // It may have ended meanwhile.
                         let _gone = kill_process(server, Signal::KILL);
                     }
-                    until = env.now() + LOCK_WITHIN;
-                    continue;
-                } else if std::mem::take(&mut may_be_exiting) && !is_running(holder.trim()) {
-                    until = env.now() + LOCK_WITHIN;
-                    continue;
+                } else if may_be_exiting && !is_running(holder) {
+                    may_be_exiting = false;
+                } else {
+                    return Err(BrokerError::InUse { path: dir.to_owned(), holder: holder.to_owned() });
                 }
-                return Err(BrokerError::InUse { path: dir.to_owned(), holder: holder.trim().to_owned() });
+                until = env.now() + LOCK_TIMEOUT;
             }
             Err(TryLockError::Error(error)) => return Err(failed("lock", &path)(error)),
         }
@@ -149,19 +153,23 @@ fn is_running(pid: &str) -> bool {
 }
 
 /// The server that a dead node has left in this directory. The holder's id means nothing in another namespace.
-fn orphan(dir: &Path, holder: &str) -> Option<Pid> {
+fn find_orphaned_server(dir: &Path, holder: &str) -> Option<Pid> {
     let home = dir.join("server").canonicalize().ok()?;
     let namespace = fs::read_link("/proc/self/ns/pid").ok()?;
     let is_server = |process: &PathBuf| {
-        let links = |name: &str, to: &Path| fs::read_link(process.join(name)).is_ok_and(|target| target == to);
+        let links_to = |name: &str, to: &Path| fs::read_link(process.join(name)).is_ok_and(|target| target == to);
         let arguments = || fs::read(process.join("cmdline")).unwrap_or_default();
-        let is_started_so = |arguments: Vec<u8>| {
+        let has_server_arguments = |arguments: Vec<u8>| {
             arguments.ends_with(b"/server/nats.conf\0") && arguments.rsplit(|byte| *byte == 0).nth(2) == Some(b"-c")
         };
-        links("cwd", &home) && links("ns/pid", &namespace) && is_started_so(arguments())
+        links_to("cwd", &home) && links_to("ns/pid", &namespace) && has_server_arguments(arguments())
     };
     let server = fs::read_dir("/proc").ok()?.flatten().map(|entry| entry.path()).find(is_server)?;
-    Pid::from_raw(server.file_name()?.to_str()?.parse().ok()?).filter(|_| !is_running(holder))
+    if is_running(holder) {
+        return None;
+    }
+    let pid = server.file_name()?.to_str()?.parse().ok()?;
+    Pid::from_raw(pid)
 }
 
 /// Adds the attempted action and the path to an I/O error.

@@ -67,8 +67,11 @@ impl FromStr for JoinCredential {
         let damaged = || bad("this join credential is cut off or changed; copy its whole line again");
         let lines = coordproto::input::trimmed(text).lines().filter_map(|line| line.split('#').next());
         let mut lines = lines.map(str::trim).filter(|line| !line.is_empty());
-        match Vec::from_iter(lines.next().unwrap_or_default().split('.'))[..] {
-            _ if lines.next().is_some() => Err(bad("a join credential is one line")),
+        let line = lines.next().unwrap_or_default();
+        if lines.next().is_some() {
+            return Err(bad("a join credential is one line"));
+        }
+        match Vec::from_iter(line.split('.'))[..] {
             [PREFIX, id, secret, ref cas @ ..] => {
                 let cas = cas.iter().map(|ca| URL_SAFE_NO_PAD.decode_to_vec(ca).map(Into::into).map_err(|_| damaged()));
                 let read = JoinCredential { secret: Secret::new(secret), cas: cas.collect::<Result<_, _>>()? };
@@ -92,9 +95,9 @@ impl Access {
     /// its own fails. It creates none of the fleet's buckets.
     ///
     /// ```no_run
-    /// # async fn joined(credential: &str) -> Result<(), crate::Error> {
-    /// let access = crate::broker::Access::join("10.0.0.1,10.0.0.2,10.0.0.3", &credential.parse()?)?;
-    /// let coordination = crate::connect_to(access).await?;
+    /// # async fn joined(credential: &str) -> Result<(), engine::Error> {
+    /// let access = engine::broker::Access::join("10.0.0.1,10.0.0.2,10.0.0.3", &credential.parse()?)?;
+    /// let coordination = engine::connect_to(access).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -115,7 +118,9 @@ impl Access {
         }
         // In this form, an address equals the one that its member advertises.
         let url = |member: &str| {
-            format!("nats://{member}{}", if member.ends_with(']') || !member.contains(':') { ":4222" } else { "" })
+            // An IPv6 address has colons of its own, in brackets.
+            let has_port = member.contains(':') && !member.ends_with(']');
+            if has_port { format!("nats://{member}") } else { format!("nats://{member}:4222") }
         };
         let urls = Vec::from_iter(members.split(',').map(str::trim).map(url));
         let (user, password) = credential.login();
@@ -133,7 +138,8 @@ mod tests {
     fn credential_reads_back_and_no_part_of_it_does() {
         let dir = tempfile::tempdir().unwrap();
         let credential = JoinCredential::generate(&kit::Authority::new(dir.path(), "ca").file).unwrap();
-        let (text, secret) = (credential.text().expose().to_owned(), credential.secret.expose());
+        let text = credential.text().expose().to_owned();
+        let secret = credential.secret.expose();
         assert_eq!(format!("\u{feff}# pool\n{text} # new\r\n").parse(), Ok(credential.clone()));
         for end in 0..text.len() {
             assert!(!text[..end].parse::<JoinCredential>().unwrap_err().to_string().contains(secret));

@@ -1,4 +1,4 @@
-//! What a directory keeps between two starts: the port for clients, and the passwords. Other programs have the URL.
+//! What a directory keeps between two starts: the port for clients, and the passwords. Other programs rely on that URL.
 //!
 //! Only the owner can read these files. Uses `ports`. Tests: `engine/node/tests/node/broker_cli.rs`.
 
@@ -49,7 +49,7 @@ pub fn client_port(directory: &Path, port: u16) -> Result<ReservedPort, BrokerEr
     Ok(port)
 }
 
-/// `kept` is the file that the port comes from.
+/// Reserves an address. For the error, `what` says who connects to it, and `kept` is the file that the port comes from.
 pub fn reserve(address: SocketAddr, what: &'static str, kept: Option<PathBuf>) -> Result<ReservedPort, BrokerError> {
     ReservedPort::reserve_at(address).map_err(|source| BrokerError::Port { address, what, kept, source })
 }
@@ -76,7 +76,7 @@ pub fn read_filled(path: &Path, likely: &str) -> Result<Option<String>, BrokerEr
     }
 }
 
-/// Renames a complete file into place, because a partial one would lock the owner out.
+/// Writes a file in `directory` atomically and durably, because a partial one would lock the owner out.
 pub fn keep(directory: &Path, path: &Path, text: &str) -> Result<(), BrokerError> {
     let mut fresh = tempfile::NamedTempFile::new_in(directory).map_err(directory::failed("write in", directory))?;
     writeln!(fresh, "{text}").map_err(directory::failed("write", path))?;

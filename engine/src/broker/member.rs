@@ -16,19 +16,23 @@ use super::{BrokerError, ServerExit};
 use crate::env::Env;
 
 /// How long a server may take to end after SIGTERM. Then it is killed.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to check whether a server is frozen.
-const FREEZE_LOOK: Duration = Duration::from_millis(1);
+const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// One server of a cluster. It keeps its ports and data when it is stopped and started. It never restarts by itself.
 pub struct ClusterMember {
     pub index: usize,
     pub name: String,
+    /// The nats-server executable.
     pub binary: PathBuf,
+    /// The server's configuration file.
     pub config: PathBuf,
     /// The working directory, which contains the data.
     pub directory: PathBuf,
+    /// The port for clients.
     pub client: ReservedPort,
+    /// Keeps the port for routes reserved. `None` for a single server.
     pub _route: Option<ReservedPort>,
     /// Access to the account with the streams, through this member only.
     pub user: Access,
@@ -36,8 +40,10 @@ pub struct ClusterMember {
     pub trial: Access,
     /// Access to the system account, through this member only.
     pub system: Access,
+    /// The server's process, if it runs.
     pub slot: Arc<ServerProcess>,
     pub spawner: Arc<ProcessSpawner>,
+    /// The time limit of [`ClusterMember::start`].
     pub ready_within: Duration,
     pub env: Env,
 }
@@ -73,7 +79,7 @@ impl ClusterMember {
     /// # Errors
     /// If the system refuses the signal.
     pub async fn kill(&self) -> Result<(), BrokerError> {
-        if let Some(run) = self.slot.kill().map_err(self.refused("kill"))? {
+        if let Some(run) = self.slot.kill().map_err(self.signal_error("kill"))? {
             self.slot.ended(run).await;
         }
         Ok(())
@@ -85,9 +91,9 @@ impl ClusterMember {
     /// # Errors
     /// If the system refuses the signal.
     pub async fn terminate(&self) -> Result<(), BrokerError> {
-        let Some(run) = self.slot.terminate().map_err(self.refused("terminate"))? else { return Ok(()) };
-        if self.env.within(self.env.now() + STOP_WITHIN, self.slot.ended(run)).await.is_err() {
-            tracing::warn!(member = self.name, within_s = STOP_WITHIN.as_secs(), "broker_member_killed_at_stop");
+        let Some(run) = self.slot.terminate().map_err(self.signal_error("terminate"))? else { return Ok(()) };
+        if self.env.within(self.env.now() + STOP_TIMEOUT, self.slot.ended(run)).await.is_err() {
+            tracing::warn!(member = self.name, within_s = STOP_TIMEOUT.as_secs(), "broker_member_killed_at_stop");
             self.kill().await?;
         }
         Ok(())
@@ -99,9 +105,9 @@ impl ClusterMember {
     /// # Errors
     /// If it does not run, or the system refuses the signal.
     pub async fn pause(&self) -> Result<(), BrokerError> {
-        let run = self.slot.stop().map_err(self.refused("pause"))?.ok_or_else(|| self.not_running())?;
-        while !self.slot.stopped(run).map_err(self.refused("pause"))? {
-            self.env.sleep(FREEZE_LOOK).await;
+        let run = self.slot.stop().map_err(self.signal_error("pause"))?.ok_or_else(|| self.not_running())?;
+        while !self.slot.stopped(run).map_err(self.signal_error("pause"))? {
+            self.env.sleep(FREEZE_POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -111,7 +117,10 @@ impl ClusterMember {
     /// # Errors
     /// If it does not run, or the system refuses the signal.
     pub fn resume(&self) -> Result<(), BrokerError> {
-        self.slot.go_on().map_err(self.refused("resume"))?.map(|_| ()).ok_or_else(|| self.not_running())
+        match self.slot.resume().map_err(self.signal_error("resume"))? {
+            Some(_run) => Ok(()),
+            None => Err(self.not_running()),
+        }
     }
 
     fn not_running(&self) -> BrokerError {
@@ -119,14 +128,14 @@ impl ClusterMember {
     }
 
     /// Starts the server with its data and ports, and waits until it answers. It may still be behind the others: use
-    /// [`Cluster::ready`](super::EmbeddedCluster::ready) to wait for that.
+    /// [`EmbeddedCluster::ready`](super::EmbeddedCluster::ready) to wait for that.
     ///
     /// # Errors
     /// If it runs already, cannot be started, ends at once, or does not answer in time.
     pub async fn start(&self) -> Result<(), BrokerError> {
-        let since = self.exits().borrow().len();
+        let earlier_exits = self.exits().borrow().len();
         self.launch()?;
-        let mut prober = ReadinessProber::new(std::slice::from_ref(self), &self.env, since);
+        let mut prober = ReadinessProber::new(std::slice::from_ref(self), &self.env, earlier_exits);
         prober.until_answering(self.ready_within).await
     }
 
@@ -160,7 +169,7 @@ impl ClusterMember {
         self.slot.exits()
     }
 
-    fn refused(&self, attempt: &'static str) -> impl FnOnce(std::io::Error) -> BrokerError {
+    fn signal_error(&self, attempt: &'static str) -> impl FnOnce(std::io::Error) -> BrokerError {
         let member = self.name.clone();
         move |source| BrokerError::Signal { attempt, member, source }
     }

@@ -4,6 +4,8 @@
 //! of it. A member that fails is reported, and stays down until the caller starts it. On macOS, members survive a parent that was
 //! killed by SIGKILL, and another program can take the port of a stopped member. Linux prevents both.
 //!
+//! The node supervises its own server in `engine/node/cluster/src/broker`. The hidden modules are public for that crate.
+//!
 //! Tests: `engine/tests/engine/broker.rs`, `engine/tests/engine/broker_binary.rs`,
 //! `engine/tests/engine/broker_access.rs`.
 
@@ -124,6 +126,10 @@ pub enum SyncInterval {
 }
 
 impl SyncInterval {
+    /// Checks the interval.
+    ///
+    /// # Errors
+    /// An interval below 1 ms.
     pub fn check(self) -> Result<(), BadArgument> {
         match self {
             SyncInterval::Every(interval) if interval < Duration::from_millis(1) => {

@@ -6,11 +6,11 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 
 /// The number of lines to keep for the report of an unexpected exit.
-const KEPT: usize = 20;
+const LAST_LINES_MAX: usize = 20;
 
 /// The prefixes of harmless warnings that every start or stop causes. They are logged at a lower level. The readiness check
 /// reports missing members and leaders itself. The server repeats the warning if a route stays down.
-const ROUTINE: [&str; 5] = [
+const ROUTINE_WARNINGS: [&str; 5] = [
     "Plaintext passwords detected",
     "Error trying to connect to route (attempt 1)",
     "Waiting for routing to be established",
@@ -20,8 +20,11 @@ const ROUTINE: [&str; 5] = [
 
 /// Parts of the lines after which a server refuses writes until its next start. It takes its storage limit from the free
 /// space at its start.
-const WRITES_END: [&str; 4] =
-    ["ritical write error: ", "will be DISABLED", "permission denied while writing", "file resource limits exceeded"];
+const FATAL_WRITE_ERRORS: [&str; 4] =
+    [CRITICAL_WRITE_ERROR, "will be DISABLED", "permission denied while writing", "file resource limits exceeded"];
+
+/// It lacks its first letter, so that it matches in either case. The cause follows it.
+const CRITICAL_WRITE_ERROR: &str = "ritical write error: ";
 
 /// A line that calls for action.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,15 +36,19 @@ pub enum ServerAlarm {
 }
 
 impl ServerAlarm {
+    /// The alarm in a line of the server's output, if it has one.
     pub fn of(line: &str) -> Option<ServerAlarm> {
         let (ServerLogLevel::Error | ServerLogLevel::Warn, text) = parse(line) else { return None };
-        if WRITES_END.iter().any(|part| text.contains(part)) {
-            return Some(ServerAlarm::Write(
-                text.split_once(WRITES_END[0]).map_or(text, |(_, cause)| cause).to_owned(),
-            ));
+        if FATAL_WRITE_ERRORS.iter().any(|part| text.contains(part)) {
+            let cause = match text.split_once(CRITICAL_WRITE_ERROR) {
+                Some((_, cause)) => cause,
+                None => text,
+            };
+            return Some(ServerAlarm::Write(cause.to_owned()));
         }
         let (_, rest) = text.split_once("corrupt record state in ")?;
-        Some(ServerAlarm::Damage(rest.split_once(": ")?.0.into()))
+        let (file, _) = rest.split_once(": ")?;
+        Some(ServerAlarm::Damage(file.into()))
     }
 }
 
@@ -56,7 +63,7 @@ pub(super) struct LastLines(VecDeque<String>);
 
 impl LastLines {
     /// Logs a line with the target `nats_server`, and keeps it.
-    pub(super) fn line(&mut self, member: &str, line: String) {
+    pub(super) fn log(&mut self, member: &str, line: String) {
         let (level, text) = parse(&line);
         match level {
             ServerLogLevel::Error => tracing::error!(target: "nats_server", member, "{text}"),
@@ -64,7 +71,7 @@ impl LastLines {
             ServerLogLevel::Debug => tracing::debug!(target: "nats_server", member, "{text}"),
             ServerLogLevel::Trace => tracing::trace!(target: "nats_server", member, "{text}"),
         }
-        if self.0.len() == KEPT {
+        if self.0.len() == LAST_LINES_MAX {
             self.0.pop_front();
         }
         self.0.push_back(line);
@@ -86,18 +93,13 @@ enum ServerLogLevel {
 
 /// Splits a line into level and text. Lines without a level tag are errors: a refused configuration or a crash.
 fn parse(line: &str) -> (ServerLogLevel, &str) {
-    let Some((tag, text)) = line
-        .strip_prefix('[')
-        .and_then(|rest| rest.split_once("] ["))
-        .filter(|(pid, _)| pid.bytes().all(|byte| byte.is_ascii_digit()))
-        .and_then(|(_, rest)| rest.split_once(']'))
-    else {
+    let Some((tag, text)) = split_tag(line) else {
         return (ServerLogLevel::Error, line);
     };
     let level = match tag {
         "INF" | "DBG" => ServerLogLevel::Debug,
         "TRC" => ServerLogLevel::Trace,
-        _ if ROUTINE.iter().any(|start| text.trim_start().starts_with(start)) || is_end_of_route(text) => {
+        _ if ROUTINE_WARNINGS.iter().any(|start| text.trim_start().starts_with(start)) || is_end_of_route(text) => {
             ServerLogLevel::Debug
         }
         // A probe of the port for clients.
@@ -106,6 +108,15 @@ fn parse(line: &str) -> (ServerLogLevel, &str) {
         _ => ServerLogLevel::Error,
     };
     (level, text.trim())
+}
+
+/// The tag and the text of a line of the form `[pid] [TAG] text`.
+fn split_tag(line: &str) -> Option<(&str, &str)> {
+    let (pid, rest) = line.strip_prefix('[')?.split_once("] [")?;
+    if !pid.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    rest.split_once(']')
 }
 
 /// Whether a line reports a route (`rid`) that closed with unsent data. Members cause this when both dial, and at every
@@ -151,7 +162,7 @@ mod tests {
     #[test]
     fn the_last_lines_are_kept() {
         let mut tail = LastLines::default();
-        (0..50).for_each(|n| tail.line("n1", format!("[1] [INF] {n}")));
+        (0..50).for_each(|n| tail.log("n1", format!("[1] [INF] {n}")));
         let lines = tail.into_lines();
         assert_eq!((lines.len(), lines[0].as_str(), lines[19].as_str()), (20, "[1] [INF] 30", "[1] [INF] 49"));
     }

@@ -21,7 +21,7 @@ use crate::input;
 pub(super) fn for_client(mut options: ConnectOptions, tls: &Tls) -> Result<ConnectOptions, AccessError> {
     if let Some(ca) = &tls.ca {
         check::<CertificateDer<'static>>("authority file", ca, "certificate")?;
-        // Servers announce each other by IP address. Only an authority that the user has named may vouch for one.
+        // Servers announce each other by IP address. Only a CA that the user has named may vouch for one.
         options = options.add_root_certificates(ca.clone()).verify_discovered_servers_by_ip();
     }
     if let Some(ClientCertificate { certificate, key }) = &tls.client {

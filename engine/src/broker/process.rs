@@ -47,7 +47,10 @@ pub struct ServerExit {
     pub last_lines: Vec<String>,
 }
 
-type SpawnRequest = (Command, mpsc::SyncSender<io::Result<Child>>);
+struct SpawnRequest {
+    command: Command,
+    reply: mpsc::SyncSender<io::Result<Child>>,
+}
 
 /// The thread that starts the children.
 pub struct ProcessSpawner {
@@ -68,7 +71,7 @@ impl ProcessSpawner {
             if let Err(error) = rustix::thread::set_current_timer_slack(std::num::NonZero::new(TIMER_SLACK_NS)) {
                 tracing::warn!(%error, "broker_timer_slack_not_set");
             }
-            for (mut command, reply) in inbox {
+            for SpawnRequest { mut command, reply } in inbox {
                 bind_to_this_thread(&mut command, lock.clone(), if hands_over { Signal::TERM } else { Signal::KILL });
                 let answer = reply.send(command.spawn());
                 debug_assert!(answer.is_ok(), "the asker waits for its answer");
@@ -82,7 +85,7 @@ impl ProcessSpawner {
         let gone = || io::Error::other("the thread that starts processes is gone");
         let (reply, answer) = mpsc::sync_channel(1);
         let requests = self.requests.as_ref().ok_or_else(gone)?;
-        requests.send((command, reply)).map_err(|_| gone())?;
+        requests.send(SpawnRequest { command, reply }).map_err(|_| gone())?;
         answer.recv().map_err(|_| gone())?
     }
 }
@@ -138,16 +141,24 @@ struct RunningServer {
     expected: bool,
 }
 
+/// How the exit of a process counts after a signal. Once it is expected, it stays so.
+#[derive(Clone, Copy, PartialEq)]
+enum LaterExit {
+    Expected,
+    Unexpected,
+}
+
 #[derive(Default)]
 struct LaunchState {
     /// No process starts any more.
     closed: bool,
-    count: u32,
+    /// The number of the latest run.
+    last_run: u32,
     watcher: Option<JoinHandle<()>>,
 }
 
 impl ServerProcess {
-    /// An empty slot. It reports exits to `exits`.
+    /// No process runs yet. It reports exits to `exits`.
     pub fn new(member: &str, env: &Env, exits: watch::Sender<Vec<ServerExit>>) -> Arc<ServerProcess> {
         Arc::new(ServerProcess {
             member: member.to_owned(),
@@ -173,7 +184,8 @@ impl ServerProcess {
         if self.running.lock().is_some() {
             return Ok(None);
         }
-        // The server logs before it hands over, and a pipe without a reader would end it. It never reads its input.
+        // After this process has died, the server logs before it hands over, and a pipe without a reader would end it. So it gets
+        // the reading end as its input, which it never reads.
         let (stderr, log) = io::pipe()?;
         let input =
             if spawner.hands_over && cfg!(target_os = "linux") { stderr.try_clone()?.into() } else { Stdio::null() };
@@ -181,13 +193,13 @@ impl ServerProcess {
         self.alarm.send_replace(None);
         let child = spawner.spawn(command)?;
         let pid = child.id();
-        launch.count += 1;
-        *self.running.lock() = Some(RunningServer { child, run: launch.count, expected: false });
+        launch.last_run += 1;
+        *self.running.lock() = Some(RunningServer { child, run: launch.last_run, expected: false });
         let watched = self.clone();
         match tasks::thread(&format!("broker-{}", self.member), move || watched.watch(stderr)) {
             Ok(watcher) => {
-                if let Some(before) = launch.watcher.replace(watcher) {
-                    join(before);
+                if let Some(previous_watcher) = launch.watcher.replace(watcher) {
+                    join(previous_watcher);
                 }
                 Ok(Some(pid))
             }
@@ -208,13 +220,15 @@ impl ServerProcess {
             match line {
                 Ok(line) => {
                     let line = String::from_utf8_lossy(&line).into_owned();
-                    if let Some(alarm) = ServerAlarm::of(&line).filter(|_| self.alarm.borrow().is_none()) {
+                    if let Some(alarm) = ServerAlarm::of(&line)
+                        && self.alarm.borrow().is_none()
+                    {
                         self.alarm.send_replace(Some(alarm));
                     }
                     if let Some(words) = super::output::failed_handshake(&line) {
                         *self.handshake.lock() = Some((self.env.now(), words.to_owned()));
                     }
-                    tail.line(&self.member, line);
+                    tail.log(&self.member, line);
                 }
                 Err(error) => {
                     tracing::warn!(member = self.member, %error, "broker_output_lost");
@@ -254,8 +268,11 @@ impl ServerProcess {
         self.exits.send_modify(|exits| exits.push(exit));
     }
 
+    /// The server's words about the last TLS handshake of a route that failed, if that was `within` this time.
     pub fn failed_handshake(&self, within: std::time::Duration) -> Option<String> {
-        self.handshake.lock().clone().filter(|(at, _)| self.env.now().since(*at) < within).map(|(_, words)| words)
+        let handshake = self.handshake.lock();
+        let (at, words) = handshake.as_ref()?;
+        if self.env.now().since(*at) < within { Some(words.clone()) } else { None }
     }
 
     /// The process id, if it runs.
@@ -263,13 +280,14 @@ impl ServerProcess {
         self.running.lock().as_ref().map(|running| running.child.id())
     }
 
-    /// Sends a signal to the process, or to its group for SIGKILL. Returns the run that received it, or `None`. With
-    /// `expected`, a later exit counts as expected.
-    fn signal(&self, signal: Signal, expected: bool) -> io::Result<Option<u32>> {
+    /// Sends a signal to the process, or to its group for SIGKILL. Returns the run that received it, or `None`.
+    fn signal(&self, signal: Signal, exit: LaterExit) -> io::Result<Option<u32>> {
         let mut running = self.running.lock();
-        let Some(RunningServer { child, run, expected: marked }) = &mut *running else { return Ok(None) };
+        let Some(RunningServer { child, run, expected }) = &mut *running else { return Ok(None) };
         let pid = as_pid(child.id()).ok_or_else(|| io::Error::other("not a process id"))?;
-        *marked |= expected;
+        if exit == LaterExit::Expected {
+            *expected = true;
+        }
         if signal == Signal::KILL {
             rustix::process::kill_process_group(pid, signal)?;
         } else {
@@ -281,7 +299,7 @@ impl ServerProcess {
     /// Freezes the process (SIGSTOP). Its threads stop one after another; see [`stopped`](Self::stopped). Returns the run,
     /// or `None`.
     pub fn stop(&self) -> io::Result<Option<u32>> {
-        self.signal(Signal::STOP, false)
+        self.signal(Signal::STOP, LaterExit::Unexpected)
     }
 
     /// Whether every thread of this run is frozen, or the run has ended.
@@ -291,31 +309,31 @@ impl ServerProcess {
             return Ok(true);
         };
         let pid = as_pid(child.id()).ok_or_else(|| io::Error::other("not a process id"))?;
-        let told = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
-        Ok(rustix::process::waitid(WaitId::Pid(pid), told)?.is_some())
+        let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT | WaitIdOptions::NOHANG;
+        Ok(rustix::process::waitid(WaitId::Pid(pid), options)?.is_some())
     }
 
     /// Continues the process (SIGCONT). Returns the run, or `None`.
-    pub(super) fn go_on(&self) -> io::Result<Option<u32>> {
-        self.signal(Signal::CONT, false)
+    pub(super) fn resume(&self) -> io::Result<Option<u32>> {
+        self.signal(Signal::CONT, LaterExit::Unexpected)
     }
 
     /// Asks the process to end (SIGTERM), also when it is frozen. Returns the run, or `None`.
     pub fn terminate(&self) -> io::Result<Option<u32>> {
-        let run = self.signal(Signal::TERM, true)?;
-        self.signal(Signal::CONT, true)?;
+        let run = self.signal(Signal::TERM, LaterExit::Expected)?;
+        self.signal(Signal::CONT, LaterExit::Expected)?;
         Ok(run)
     }
 
     /// Kills the process (SIGKILL). Returns the run, or `None`.
     pub fn kill(&self) -> io::Result<Option<u32>> {
-        self.signal(Signal::KILL, true)
+        self.signal(Signal::KILL, LaterExit::Expected)
     }
 
-    /// Kills the process, unless it is frozen. Its exit counts as unexpected.
+    /// Kills the process, unless it is frozen. Its exit counts as unexpected. Returns whether it sent the signal.
     pub fn crash(&self) -> io::Result<bool> {
-        let run = self.launch.lock().count;
-        Ok(!self.stopped(run)? && self.signal(Signal::KILL, false)?.is_some())
+        let run = self.launch.lock().last_run;
+        Ok(!self.stopped(run)? && self.signal(Signal::KILL, LaterExit::Unexpected)?.is_some())
     }
 
     /// The reported exits of the whole cluster.

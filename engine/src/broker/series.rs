@@ -1,7 +1,7 @@
 //! The series of nats-server, such as 2.15: which one the engine verifies, and which one wrote a store.
 //!
-//! An older server can drop the records that it cannot read, and no server notes its version in its files. So a note beside
-//! the data has it. Uses `kept`. Tests: `engine/tests/engine/broker_binary.rs`.
+//! An older server can drop the records that it cannot read, and no server notes its version in its files. So a file beside
+//! the data records the series. Uses `kept`. Tests: `engine/tests/engine/broker_binary.rs`.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -12,7 +12,7 @@ use super::resolve::ServerBinary;
 use super::{BrokerError, wheel};
 
 /// The file in a server's directory with the series that ran there last.
-const NOTE: &str = "series";
+const SERIES_FILE: &str = "series";
 
 /// The servers of one series have the same file formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,7 +30,7 @@ impl ServerSeries {
         Some(ServerSeries { major, minor })
     }
 
-    /// The series whose files `blocks` reads. The tests cover only this one.
+    /// The series whose files the node checks for damage. The tests cover only this one.
     pub fn verified() -> ServerSeries {
         ServerSeries::of(wheel::VERSION).expect("the pinned version has a series")
     }
@@ -49,7 +49,7 @@ pub fn claim(home: &Path, binary: &ServerBinary) -> Result<(), BrokerError> {
     let data = home.join("data");
     if data.try_exists().map_err(failed("find", &data))? {
         let refused = |why| BrokerError::OlderServer { path: home.to_owned(), version: binary.version.clone(), why };
-        match (noted(home)?, &binary.later_on_path) {
+        match (recorded_series(home)?, &binary.later_on_path) {
             (Some(written), _) if written == own => return Ok(()),
             (Some(written), _) if written > own => return Err(refused(format!("nats-server {written} wrote it"))),
             // The releases that left no note took the first server on `PATH`.
@@ -60,21 +60,24 @@ pub fn claim(home: &Path, binary: &ServerBinary) -> Result<(), BrokerError> {
             (Some(_), _) | (None, None) => {}
         }
     }
-    keep(home, &home.join(NOTE), &own.to_string())
+    keep(home, &home.join(SERIES_FILE), &own.to_string())
 }
 
 /// Gives a copy of a store the note of its source.
 pub fn copy_note(from: &Path, to: &Path) -> Result<(), BrokerError> {
-    match noted(from)? {
-        Some(series) => keep(to, &to.join(NOTE), &series.to_string()),
+    match recorded_series(from)? {
+        Some(series) => keep(to, &to.join(SERIES_FILE), &series.to_string()),
         None => Ok(()),
     }
 }
 
-fn noted(home: &Path) -> Result<Option<ServerSeries>, BrokerError> {
-    let path = home.join(NOTE);
+fn recorded_series(home: &Path) -> Result<Option<ServerSeries>, BrokerError> {
+    let path = home.join(SERIES_FILE);
     let verified = ServerSeries::verified().to_string();
     let Some(text) = read_filled(&path, &verified)? else { return Ok(None) };
     let invalid = || io::Error::new(io::ErrorKind::InvalidData, format!("a series such as {verified} is expected"));
-    ServerSeries::of(&text).map(Some).ok_or_else(invalid).map_err(failed("read", &path))
+    match ServerSeries::of(&text) {
+        Some(series) => Ok(Some(series)),
+        None => Err(failed("read", &path)(invalid())),
+    }
 }

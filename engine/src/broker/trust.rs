@@ -19,12 +19,13 @@ pub fn crypto_provider() -> CryptoProvider {
     async_nats::rustls::crypto::ring::default_provider()
 }
 
+/// Which certificate a client accepts from a server of an embedded cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CertificateTrust {
-    /// One of these CAs has signed it for the dialled host.
+    /// A certificate that one of these CAs has signed for the dialled host.
     Members(Vec<CertificateDer<'static>>),
-    /// The server is this node's child on loopback, which is trusted as it is without TLS. The node must reach it with an
-    /// expired certificate too, to make it load the next one.
+    /// Any certificate. The server is this node's child on loopback, which is trusted as it is without TLS. The node must reach it
+    /// with an expired certificate too, to make it load the next one.
     OwnServer,
 }
 
@@ -45,13 +46,12 @@ impl CertificateTrust {
     }
 }
 
-/// The client library reads the system's CA certificates for each such connection, and fails on any error there.
+/// Checks that the system's CA certificates can be read. It blocks.
+///
+/// The client library reads them for each connection with a [`CertificateTrust`] too, and fails on any error there.
 pub fn check_system_cas() -> std::io::Result<()> {
-    let advice = |error| format!("{error}. Make the file readable, or name a readable one in SSL_CERT_FILE");
-    rustls_native_certs::load_native_certs()
-        .errors
-        .pop()
-        .map_or(Ok(()), |error| Err(std::io::Error::other(advice(error))))
+    let Some(error) = rustls_native_certs::load_native_certs().errors.pop() else { return Ok(()) };
+    Err(std::io::Error::other(format!("{error}. Make the file readable, or name a readable one in SSL_CERT_FILE")))
 }
 
 #[derive(Debug)]

@@ -11,6 +11,7 @@ use coordproto::attempt::AttemptTrail;
 use jiff::Timestamp;
 
 use super::link::ReplySender;
+use super::net::SimConnection;
 use super::scan::SimConsumer;
 use super::{CommittedChange, LogChange, MemberHealth, SimNet};
 use crate::store::memory::BucketState;
@@ -41,17 +42,20 @@ pub(super) struct SimReplica {
     /// The number of the last election that it has won. A stopped clock would give two of them the same time.
     pub(super) term: u64,
     pub(super) created: Timestamp,
-    steps_down: Option<Duration>,
+    /// When it notices that it no longer leads. `None` unless it wrongly believes that it does.
+    steps_down_at: Option<Duration>,
     /// Until then it has lost its peers in this bucket, but not its clients.
-    apart_until: Duration,
-    was_away: bool,
+    isolated_until: Duration,
+    /// Whether it has missed entries, and must catch up from a snapshot.
+    needs_catch_up: bool,
+    /// The writes that it has accepted as a leader, and not committed yet.
     proposed: VecDeque<LogProposal>,
 }
 
 impl SimReplica {
     /// A replica that has applied nothing, and has no peers until `returns_at`.
     pub(super) fn restarted(state: BucketState, created: Timestamp, returns_at: Duration) -> SimReplica {
-        SimReplica { state, created, apart_until: returns_at, ..SimReplica::default() }
+        SimReplica { state, created, isolated_until: returns_at, ..SimReplica::default() }
     }
 }
 
@@ -78,43 +82,50 @@ pub(super) type WriteCallback = ReplySender<Result<SendReply, Cause>>;
 impl SimNet {
     /// Finds a bucket, or creates it with a leader.
     pub(super) fn open(&mut self, spec: &BucketSpec) -> usize {
-        self.group(&spec.name).unwrap_or_else(|| {
-            let (name, leader) = (spec.name.as_str().into(), self.below(self.health.len()));
-            let replica = |member| {
-                let leads_since = (member == leader).then(|| self.clock(member));
-                SimReplica { state: BucketState::new(spec), leads_since, ..SimReplica::default() }
-            };
-            let replicas = (0..self.health.len()).map(replica).collect();
-            self.groups.push(RaftGroup {
-                name,
-                log: Vec::new(),
-                replicas,
-                leader,
-                election_ends: None,
-                elections: 0,
-                consumers: Vec::new(),
-                returns_at: None,
-                skips: 0,
-            });
-            self.groups.len() - 1
-        })
+        if let Some(group) = self.group(&spec.name) {
+            return group;
+        }
+        let name = spec.name.as_str().into();
+        let leader = self.below(self.health.len());
+        let replica = |member| {
+            let leads_since = (member == leader).then(|| self.clock(member));
+            SimReplica { state: BucketState::new(spec), leads_since, ..SimReplica::default() }
+        };
+        let replicas = (0..self.health.len()).map(replica).collect();
+        self.groups.push(RaftGroup {
+            name,
+            log: Vec::new(),
+            replicas,
+            leader,
+            election_ends: None,
+            elections: 0,
+            consumers: Vec::new(),
+            returns_at: None,
+            skips: 0,
+        });
+        self.groups.len() - 1
     }
 
     /// The bucket's leader loses its peers for a while. If it `notices`, it is silent; otherwise it goes on answering.
     pub fn depose(&mut self, bucket: &str, notices: bool) {
         let Some(group) = self.group(bucket) else { return };
-        let (leader, until) = (self.groups[group].leader, self.now + self.between(10_000, 25_000));
+        let leader = self.groups[group].leader;
+        let until = self.now + self.between(10_000, 25_000);
         self.note(format_args!("m{leader} is deposed in {bucket}, and notices: {notices}"));
         let replica = &mut self.groups[group].replicas[leader];
-        replica.apart_until = until;
-        replica.leads_since.take_if(|_| notices);
+        replica.isolated_until = until;
+        if notices {
+            replica.leads_since = None;
+        }
     }
 
     /// The bucket's leader steps down, and a drawn member leads at once.
     pub fn transfer_leader(&mut self, bucket: &str) {
         let Some(group) = self.group(bucket) else { return };
         let leader = self.groups[group].leader;
-        if let Some(winner) = self.pick(&self.majority(group)).filter(|_| self.can_commit(group, leader)) {
+        if let Some(winner) = self.pick(&self.majority(group))
+            && self.can_commit(group, leader)
+        {
             self.groups[group].replicas[leader].leads_since = None;
             self.elect(group, winner);
         }
@@ -134,7 +145,9 @@ impl SimNet {
     pub fn is_whole(&self) -> bool {
         let is_led = |group: usize| self.can_commit(group, self.groups[group].leader);
         let soon = self.now + Duration::from_secs(1);
-        (0..self.groups.len()).all(is_led) && self.wires.iter().flat_map(|wire| wire.arrives).all(|at| at < soon)
+        let is_prompt =
+            |wire: &SimConnection| wire.last_arrival_at_member < soon && wire.last_arrival_at_process < soon;
+        (0..self.groups.len()).all(is_led) && self.wires.iter().all(is_prompt)
     }
 
     /// What a member's clock shows.
@@ -156,12 +169,12 @@ impl SimNet {
         (0..self.health.len()).filter(|member| leads(member) && self.reaches(from, *member)).collect()
     }
 
-    pub(super) fn is_behind(&self, group: usize, member: usize) -> bool {
+    pub(super) fn is_stale(&self, group: usize, member: usize) -> bool {
         self.groups[group].replicas[member].applied < self.groups[group].log.len()
     }
 
     fn has_peers(&self, group: usize, member: usize) -> bool {
-        self.health[member] == MemberHealth::Up && self.now >= self.groups[group].replicas[member].apart_until
+        self.health[member] == MemberHealth::Up && self.now >= self.groups[group].replicas[member].isolated_until
     }
 
     /// The members that can vote. Empty without a majority.
@@ -185,14 +198,21 @@ impl SimNet {
         reply: &WriteCallback,
     ) {
         if self.groups[group].replicas.iter().all(|replica| replica.leads_since.is_none()) {
-            return reply.send(self, from, "no responders", Err(Cause::NoResponders));
+            reply.send(self, from, "no responders", Err(Cause::NoResponders));
+            return;
         }
-        let (mut is_refused, mut is_taken) = (false, false);
+        let mut is_refused = false;
+        let mut is_taken = false;
         for member in self.leaders(group, from) {
-            let (at, written, is_shared) = (self.now, self.clock(member), self.can_commit(group, member));
+            let at = self.now;
+            let written = self.clock(member);
+            let is_shared = self.can_commit(group, member);
             let SimReplica { state, proposed, .. } = self.replica(group, member);
-            let in_process =
-                |key| proposed.iter().any(|it| matches!(&it.entry.change, LogChange::Put(own, _) if own == key));
+            let in_process = |key| {
+                proposed.iter().any(
+                    |proposal| matches!(&proposal.entry.change, LogChange::Put(proposed_key, _) if proposed_key == key),
+                )
+            };
             let admitted = match change {
                 LogChange::Put(key, _) if condition.is_some() && in_process(key) => Err(WriteRefusal::Doubtful),
                 LogChange::Put(key, _) => state.admit(key, condition.cloned()),
@@ -203,7 +223,7 @@ impl SimNet {
                     let entry = LogEntry { skips: 0, change: change.clone(), trail, written };
                     proposed.push_back(LogProposal { entry, at, is_shared, reply: Some(reply.clone()) });
                     let way_back = self.round_trip.map_or(Duration::from_millis(1), |both_ways| both_ways / 2);
-                    self.at(self.hop() + way_back, move |net| net.commit(group, member));
+                    self.schedule(self.next_arrival() + way_back, move |net| net.commit(group, member));
                     is_taken |= is_shared;
                 }
                 Err(refusal) => {
@@ -217,6 +237,7 @@ impl SimNet {
         }
     }
 
+    /// Commits the leader's proposals whose round trip to the followers is over.
     fn commit(&mut self, group: usize, leader: usize) {
         let sent_by = self.now.saturating_sub(self.round_trip.unwrap_or_default());
         while self.groups[group].replicas[leader].proposed.front().is_some_and(|first| first.at <= sent_by)
@@ -239,11 +260,11 @@ impl SimNet {
                 reply.send(self, leader, format_args!("stored {result}"), Ok(SendReply::Stored(result)));
             }
             for follower in (0..self.health.len()).filter(|member| *member != leader) {
-                self.at(self.hop(), move |net| {
-                    if net.has_peers(group, follower) && !net.groups[group].replicas[follower].was_away {
+                self.schedule(self.next_arrival(), move |net| {
+                    if net.has_peers(group, follower) && !net.groups[group].replicas[follower].needs_catch_up {
                         net.apply(group, follower, through);
                     } else {
-                        net.groups[group].replicas[follower].was_away = true;
+                        net.groups[group].replicas[follower].needs_catch_up = true;
                     }
                 });
             }
@@ -253,7 +274,8 @@ impl SimNet {
     /// Applies the log up to a length, and returns the result of the last entry.
     pub(super) fn apply(&mut self, group: usize, member: usize, through: usize) -> u64 {
         let RaftGroup { log, replicas, .. } = &mut self.groups[group];
-        let (SimReplica { state, applied, .. }, mut result) = (&mut replicas[member], 0);
+        let SimReplica { state, applied, .. } = &mut replicas[member];
+        let mut result = 0;
         // The log may have lost its end since the leader sent this length.
         while *applied < through.min(log.len()) {
             let LogEntry { skips, change, trail, written } = log[*applied].clone();
@@ -271,45 +293,62 @@ impl SimNet {
         result
     }
 
-    /// The members notice what has changed.
+    /// Lets the members notice faults: deposed leaders step down, replicas catch up, and a bucket without a leader elects one.
     pub(super) fn tick(&mut self, group: usize) {
-        let (leader, now) = (self.groups[group].leader, self.now);
+        let leader = self.groups[group].leader;
         let is_led = self.can_commit(group, leader);
         for member in 0..self.health.len() {
-            let (has_peers, is_dead) = (self.has_peers(group, member), self.health[member] == MemberHealth::Dead);
-            let SimReplica { leads_since, steps_down, was_away, .. } = self.groups[group].replicas[member];
-            let steps_down = (leads_since.is_some() && !(is_led && member == leader))
-                .then(|| steps_down.unwrap_or_else(|| now + self.between(10_000, 20_000)));
-            let replica = &mut self.groups[group].replicas[member];
-            replica.steps_down = steps_down;
-            if steps_down.is_some_and(|at| at <= now || is_dead || is_led && has_peers) {
-                replica.leads_since = None;
+            let has_peers = self.has_peers(group, member);
+            let is_dead = self.health[member] == MemberHealth::Dead;
+            let hears_leader = is_led && has_peers;
+            let SimReplica { leads_since, steps_down_at, needs_catch_up, .. } = self.groups[group].replicas[member];
+            let is_true_leader = is_led && member == leader;
+            if leads_since.is_some() && !is_true_leader {
+                let steps_down_at = steps_down_at.unwrap_or_else(|| self.now + self.between(10_000, 20_000));
+                let replica = &mut self.groups[group].replicas[member];
+                replica.steps_down_at = Some(steps_down_at);
+                if steps_down_at <= self.now || is_dead || hears_leader {
+                    replica.leads_since = None;
+                }
+            } else {
+                self.groups[group].replicas[member].steps_down_at = None;
             }
-            if was_away && has_peers && is_led {
+            if needs_catch_up && hears_leader {
                 self.catch_up(group, member);
             }
         }
         self.end_scans(group);
         let voters = if is_led { Vec::new() } else { self.majority(group) };
-        self.groups[group].election_ends = match (self.pick(&voters), self.groups[group].election_ends) {
-            (None, _) => None,
-            (Some(winner), ends) if voters.len() == 1 || ends.is_some_and(|ends| ends <= now && self.below(5) > 0) => {
-                self.elect(group, winner);
-                None
-            }
-            (_, ends) => ends.filter(|ends| *ends > now).or_else(|| Some(now + self.between(4_000, 9_000))),
-        };
+        self.groups[group].election_ends = self.advance_election(group, &voters);
         self.commit(group, self.groups[group].leader);
     }
 
+    /// Begins, continues or ends an election among `voters`. Returns when it ends, or `None` if none is under way.
+    fn advance_election(&mut self, group: usize, voters: &[usize]) -> Option<Duration> {
+        let winner = self.pick(voters)?;
+        let ends = self.groups[group].election_ends;
+        let is_due = ends.is_some_and(|ends| ends <= self.now);
+        // One vote in five is split, and another election follows.
+        if voters.len() == 1 || (is_due && self.below(5) > 0) {
+            self.elect(group, winner);
+            None
+        } else if ends.is_none() || is_due {
+            Some(self.now + self.between(4_000, 9_000))
+        } else {
+            ends
+        }
+    }
+
     fn elect(&mut self, group: usize, winner: usize) {
-        let (before, name) =
-            (std::mem::replace(&mut self.groups[group].leader, winner), self.groups[group].name.clone());
+        let previous_leader = std::mem::replace(&mut self.groups[group].leader, winner);
+        let name = self.groups[group].name.clone();
         let mut kept = VecDeque::new();
         let inherits = self.below(2) == 0;
         // The writes that the last leader has kept commit late, or vanish.
-        let proposed = &mut self.groups[group].replicas[before].proposed;
-        while let Some(first) = proposed.pop_front_if(|first| before == winner || inherits && first.is_shared) {
+        let proposed = &mut self.groups[group].replicas[previous_leader].proposed;
+        while let Some(first) =
+            proposed.pop_front_if(|first| previous_leader == winner || (inherits && first.is_shared))
+        {
             kept.push_back(LogProposal { reply: None, ..first });
         }
         if !proposed.is_empty() {
@@ -322,16 +361,22 @@ impl SimNet {
         *elections += 1;
         let replica = &mut replicas[winner];
         replica.term = *elections;
-        (replica.proposed, replica.leads_since, replica.steps_down, replica.was_away) = (kept, since, None, false);
+        replica.proposed = kept;
+        replica.leads_since = since;
+        replica.steps_down_at = None;
+        replica.needs_catch_up = false;
     }
 
     /// One step from a snapshot. The replica drops replaced values before it has the new ones.
     fn catch_up(&mut self, group: usize, member: usize) {
         let applied = self.groups[group].replicas[member].applied;
-        self.apply(group, member, applied + self.below(self.groups[group].log.len() - applied + 1));
+        let missing = self.groups[group].log.len() - applied;
+        let step = self.below(missing + 1);
+        self.apply(group, member, applied + step);
         let RaftGroup { log, replicas, .. } = &mut self.groups[group];
-        let (SimReplica { state, applied, was_away, .. }, mut holes) = (&mut replicas[member], 0);
-        *was_away = *applied < log.len();
+        let SimReplica { state, applied, needs_catch_up, .. } = &mut replicas[member];
+        let mut holes = 0;
+        *needs_catch_up = *applied < log.len();
         for entry in &log[*applied..] {
             if let LogChange::Put(key, _) = &entry.change {
                 holes += state.purge(key, u64::MAX);

@@ -29,7 +29,8 @@ pub struct SimLink {
     pub(super) wire: usize,
     pub(super) env: Env,
     bursts: Bursts,
-    pub(super) marks: Arc<Mutex<BTreeMap<usize, StreamWatermark>>>,
+    /// The highest known sequence of each bucket.
+    pub(super) watermarks: Arc<Mutex<BTreeMap<usize, StreamWatermark>>>,
     pub(super) rollbacks: Arc<Mutex<NoticedRollbacks>>,
     /// Takes the readings of the members' clocks, once it is set.
     pub clocks: Arc<OnceLock<MemberClocks>>,
@@ -84,19 +85,28 @@ impl<T> PendingReplies<T> {
 
 impl SimLink {
     /// Connects a process to its own member, or else to any that lives.
-    pub fn new(brokers: &SimBrokers, name: &str, env: Env, own: Option<usize>) -> SimLink {
+    pub fn new(brokers: &SimBrokers, name: &str, env: Env, own_member: Option<usize>) -> SimLink {
         let mut net = brokers.net();
-        let (wire, member) = (net.wires.len(), own.unwrap_or_else(|| net.below(net.health.len())));
+        let wire = net.wires.len();
+        let member = own_member.unwrap_or_else(|| net.below(net.health.len()));
         let is_down = net.health[member] == MemberHealth::Dead;
         net.wires.push(SimConnection {
             name: name.to_owned(),
             member,
-            roams: own.is_none(),
+            roams: own_member.is_none(),
             is_down,
             ..SimConnection::default()
         });
-        let (bursts, (marks, clocks)) = (Bursts::on_wall_clock(env.clone()), Default::default());
-        SimLink { brokers: brokers.clone(), wire, env, bursts, marks, rollbacks: Arc::default(), clocks }
+        let bursts = Bursts::on_wall_clock(env.clone());
+        SimLink {
+            brokers: brokers.clone(),
+            wire,
+            env,
+            bursts,
+            watermarks: Arc::default(),
+            rollbacks: Arc::default(),
+            clocks: Arc::default(),
+        }
     }
 
     /// Cuts the link for good. What it has sent still arrives.
@@ -114,9 +124,9 @@ impl SimLink {
     /// Holds back what it sends and what it receives, each for its time.
     pub fn stall(&self, sends: Duration, receives: Duration) {
         let net = &mut *self.brokers.net();
-        for (arrives, time) in net.wires[self.wire].arrives.iter_mut().zip([sends, receives]) {
-            *arrives = (net.now + time).max(*arrives);
-        }
+        let wire = &mut net.wires[self.wire];
+        wire.last_arrival_at_member = wire.last_arrival_at_member.max(net.now + sends);
+        wire.last_arrival_at_process = wire.last_arrival_at_process.max(net.now + receives);
     }
 
     /// How many requests it has sent, without resends.
@@ -132,39 +142,44 @@ impl SimLink {
             return Err(Cause::Disconnected);
         }
         wire.requests += 1;
-        let (name, number, losses) = (wire.name.clone(), wire.requests, wire.losses.subscribe());
+        let name = wire.name.clone();
+        let number = wire.requests;
+        let losses = wire.losses.subscribe();
         net.note(format_args!("{name} > #{number} {what}"));
         let (sender, replies) = mpsc::unbounded_channel();
         Ok((ReplySender { wire: self.wire, number, sender }, PendingReplies { replies, losses }))
     }
 
-    /// Counts a request that has ended without a reply.
-    pub(super) fn failed(&self, cause: Cause) -> Cause {
+    /// Counts a request that has timed out, and passes its cause on.
+    pub(super) fn count_failure(&self, cause: Cause) -> Cause {
         self.brokers.net().wires[self.wire].timeouts += u64::from(cause == Cause::Timeout);
         cause
     }
 
-    /// Sends a request again and again, until `admit` takes a reply.
-    pub(super) async fn repeat<T: Send + 'static>(
+    /// Resends a request every 100 to 300 ms, until `admit` accepts a reply. At `by`, it returns the cause of the last rejection.
+    pub(super) async fn resend_until_admitted<T: Send + 'static>(
         &self,
         what: &str,
         by: Instant,
         serve: impl Fn(&mut SimNet, usize, &ReplySender<T>) + Send + Sync + 'static,
         admit: impl Fn(&T) -> Result<(), Cause>,
     ) -> Result<T, Cause> {
-        let ((reply, mut pending), serve, mut cause) = (self.request(what)?, Arc::new(serve), Cause::Timeout);
+        let (reply, mut pending) = self.request(what)?;
+        let serve = Arc::new(serve);
+        let mut last_cause = Cause::Timeout;
         loop {
-            let (reply, serve) = (reply.clone(), serve.clone());
+            let reply = reply.clone();
+            let serve = serve.clone();
             self.brokers.net().send(self.wire, move |net, member| serve(net, member, &reply));
-            let again = by.min(self.env.now() + Duration::from_millis(100 + self.env.below(200)));
+            let resend_at = by.min(self.env.now() + Duration::from_millis(100 + self.env.below(200)));
             loop {
-                match pending.next(&self.env, again).await {
+                match pending.next(&self.env, resend_at).await {
                     Ok(found) => match admit(&found) {
                         Ok(()) => return Ok(found),
-                        Err(stale) => cause = stale,
+                        Err(stale) => last_cause = stale,
                     },
-                    Err(Cause::Timeout) if again < by => break,
-                    Err(Cause::Timeout) => return Err(self.failed(cause)),
+                    Err(Cause::Timeout) if resend_at < by => break,
+                    Err(Cause::Timeout) => return Err(self.count_failure(last_cause)),
                     Err(cause) => return Err(cause),
                 }
             }
@@ -212,8 +227,9 @@ impl SimulatedCarrier for SimLink {
         self.brokers.net().send(self.wire, move |net, from| {
             for wire in 0..net.wires.len() {
                 if net.reaches(from, net.wires[wire].member) && !net.is_noisy() {
-                    let (listeners, subject, message) =
-                        (net.wires[wire].listeners.clone(), subject.clone(), message.clone());
+                    let listeners = net.wires[wire].listeners.clone();
+                    let subject = subject.clone();
+                    let message = message.clone();
                     net.deliver(wire, subject.clone(), move || listeners.deliver(&subject, &message));
                 }
             }

@@ -30,8 +30,8 @@ impl SimNet {
             *replica = SimReplica::restarted(state, replica.created, returns_at);
             self.apply(group, member, kept);
         }
-        self.at(returns_at, move |net| net.hasten_election(group));
-        let last_seq = self.groups[group].replicas[0].state.standing(Timestamp::UNIX_EPOCH).last_seq;
+        self.schedule(returns_at, move |net| net.hasten_election(group));
+        let last_seq = self.groups[group].replicas[0].state.stream_state(Timestamp::UNIX_EPOCH).last_seq;
         self.note(format_args!("{bucket} goes back to {last_seq}, and is away for {away:?}"));
         last_seq
     }
@@ -46,7 +46,7 @@ impl SimNet {
         }
     }
 
-    /// The bucket's next commit follows this many sequences that no record has. They stand for the writes of a busy fleet.
+    /// The bucket's next commit follows this many sequences that no record has. They represent the writes of a busy fleet.
     pub fn skip_sequences(&mut self, bucket: &str, count: u64) {
         let Some(group) = self.group(bucket) else { return };
         self.note(format_args!("{bucket} skips {count} sequences"));
@@ -92,6 +92,6 @@ impl SimNet {
 pub(super) fn skip(state: &mut BucketState, count: u64) {
     // A purge of everything raises the sequence, and erases only the records that it finds by their revisions.
     let by_revision = std::mem::take(&mut state.by_revision);
-    state.purge_all(&KeyFilter::every(), state.standing(Timestamp::UNIX_EPOCH).last_seq + count);
+    state.purge_all(&KeyFilter::every(), state.stream_state(Timestamp::UNIX_EPOCH).last_seq + count);
     state.by_revision = by_revision;
 }

@@ -29,12 +29,12 @@ pub fn enter(draws: Env) {
     })));
 }
 
-/// What a member can do.
+/// Whether a member runs, and what it reaches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberHealth {
-    /// Everything.
+    /// It runs, and reaches all other members that are up.
     Up,
-    /// Nothing. It keeps its disk.
+    /// It does not run, but keeps its disk.
     Dead,
     /// It reaches only its own clients.
     Cut,
@@ -97,7 +97,8 @@ impl SimBrokers {
 
     /// Runs them on the clock of one runtime, for a test without a driver. It never ends.
     pub async fn run(self, env: Env) {
-        let (began, sent) = (env.now(), self.net().sent.clone());
+        let began = env.now();
+        let sent = self.net().sent.clone();
         loop {
             let next = self.net().next_event();
             tokio::select! {

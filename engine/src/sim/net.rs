@@ -27,9 +27,10 @@ type NetEvent = Box<dyn FnOnce(&mut SimNet) + Send>;
 pub struct SimNet {
     draws: Env,
     pub(super) now: Duration,
-    ticked: Duration,
+    last_tick: Duration,
     events: BTreeMap<(Duration, u64), NetEvent>,
-    numbered: u64,
+    /// Numbers the events, so that those of one instant keep their order.
+    last_event_number: u64,
     /// Signals a new event.
     pub(super) sent: Arc<Notify>,
     pub(super) health: Vec<MemberHealth>,
@@ -38,9 +39,9 @@ pub struct SimNet {
     pub(super) clocks_stopped_at: Option<Duration>,
     pub(super) groups: Vec<RaftGroup>,
     pub(super) wires: Vec<SimConnection>,
-    /// The wire of each process that answers messages, by its bucket and name.
-    pub(super) served: BTreeMap<(usize, String), (usize, mpsc::UnboundedSender<IncomingRequest>)>,
-    /// Each waits for a write whose bucket, a space and key begin with its text.
+    /// The processes that answer messages, by their bucket and name.
+    pub(super) served: BTreeMap<(usize, String), ServingProcess>,
+    /// Each trap fires once, at the first write whose `<bucket> <key>` begins with its text.
     pub traps: Vec<(String, WriteTrap)>,
     /// Of 1,000 messages, how many are slow, and how many broadcasts are lost.
     pub noise: u64,
@@ -52,6 +53,13 @@ pub struct SimNet {
     pub commits: Vec<CommittedChange>,
     /// The rare paths that this run has reached.
     pub reached: BTreeSet<String>,
+}
+
+/// A process that answers messages.
+#[derive(Clone)]
+pub(super) struct ServingProcess {
+    pub(super) wire: usize,
+    pub(super) requests: mpsc::UnboundedSender<IncomingRequest>,
 }
 
 /// The connection of one process.
@@ -68,35 +76,33 @@ pub(super) struct SimConnection {
     pub(super) reconnected: watch::Sender<crate::jetstream::LinkState>,
     pub(super) timeouts: u64,
     pub(super) requests: u64,
-    /// When its last message arrives at the member, and at the process. Later ones stay behind it.
-    pub(super) arrives: [Duration; 2],
+    /// A connection keeps the order of its messages, so no later one arrives before these two times.
+    pub(super) last_arrival_at_member: Duration,
+    pub(super) last_arrival_at_process: Duration,
     pub(super) listeners: MemoryListeners,
 }
 
 impl SimNet {
     pub(super) fn new(draws: Env, members: usize, date: Timestamp) -> SimNet {
-        let (now, ticked, events, numbered, sent, groups, wires) = Default::default();
-        let (served, traps, noise, trace, commits, reached) = Default::default();
-        let (health, dates) = (vec![MemberHealth::Up; members], vec![date; members]);
         SimNet {
             draws,
-            now,
-            ticked,
-            events,
-            numbered,
-            sent,
-            health,
-            dates,
+            now: Duration::ZERO,
+            last_tick: Duration::ZERO,
+            events: BTreeMap::new(),
+            last_event_number: 0,
+            sent: Arc::default(),
+            health: vec![MemberHealth::Up; members],
+            dates: vec![date; members],
             clocks_stopped_at: None,
-            groups,
-            wires,
-            served,
-            traps,
-            noise,
+            groups: Vec::new(),
+            wires: Vec::new(),
+            served: BTreeMap::new(),
+            traps: Vec::new(),
+            noise: 0,
             round_trip: None,
-            trace,
-            commits,
-            reached,
+            trace: None,
+            commits: Vec::new(),
+            reached: BTreeSet::new(),
         }
     }
 
@@ -113,14 +119,17 @@ impl SimNet {
     /// Sets the time, and delivers the due events. Returns whether there were any.
     pub fn advance(&mut self, now: Duration) -> bool {
         self.now = now;
-        if now >= self.ticked + TICK {
-            self.ticked = now;
-            (0..self.wires.len()).for_each(|wire| self.reconnect(wire));
-            (0..self.groups.len()).for_each(|group| self.tick(group));
+        if now >= self.last_tick + TICK {
+            self.last_tick = now;
+            for wire in 0..self.wires.len() {
+                self.reconnect(wire);
+            }
+            self.tick_all_groups();
         }
         let mut has_delivered = false;
         while let Some(due) = self.events.first_entry().filter(|first| first.key().0 <= now) {
-            due.remove()(self);
+            let event = due.remove();
+            event(self);
             has_delivered = true;
         }
         has_delivered
@@ -153,7 +162,7 @@ impl SimNet {
                     self.disconnect(wire);
                 }
             }
-            (0..self.groups.len()).for_each(|group| self.tick(group));
+            self.tick_all_groups();
         }
     }
 
@@ -161,6 +170,19 @@ impl SimNet {
     pub fn records(&self, bucket: &str) -> Option<&BTreeMap<Key, KeyVersion>> {
         let replicas = &self.groups[self.group(bucket)?].replicas;
         Some(&replicas.iter().max_by_key(|replica| replica.applied)?.state.records)
+    }
+
+    fn tick_all_groups(&mut self) {
+        for group in 0..self.groups.len() {
+            self.tick(group);
+        }
+    }
+
+    /// Removes the first trap that waits for a write to `resource`.
+    pub(super) fn take_trap(&mut self, resource: &str) -> Option<WriteTrap> {
+        let position = self.traps.iter().position(|(prefix, _)| resource.starts_with(&**prefix))?;
+        let (_, trap) = self.traps.remove(position);
+        Some(trap)
     }
 
     pub(super) fn group(&self, bucket: &str) -> Option<usize> {
@@ -171,70 +193,76 @@ impl SimNet {
         self.draws.below(bound as u64) as usize
     }
 
-    pub(super) fn between(&self, least_ms: u64, most_ms: u64) -> Duration {
-        Duration::from_millis(least_ms + self.draws.below(most_ms - least_ms + 1))
+    pub(super) fn between(&self, min_ms: u64, max_ms: u64) -> Duration {
+        Duration::from_millis(min_ms + self.draws.below(max_ms - min_ms + 1))
     }
 
     pub(super) fn pick(&self, members: &[usize]) -> Option<usize> {
         members.get(self.below(members.len())).copied()
     }
 
+    /// Draws whether the noise hits a message.
     pub(super) fn is_noisy(&self) -> bool {
         self.draws.below(1000) < self.noise
     }
 
-    pub(super) fn at(&mut self, due: Duration, event: impl FnOnce(&mut SimNet) + Send + 'static) {
-        self.numbered += 1;
-        self.events.insert((due, self.numbered), Box::new(event));
+    pub(super) fn schedule(&mut self, due: Duration, event: impl FnOnce(&mut SimNet) + Send + 'static) {
+        self.last_event_number += 1;
+        self.events.insert((due, self.last_event_number), Box::new(event));
         self.sent.notify_one();
     }
 
     /// When a message that leaves now arrives.
-    pub(super) fn hop(&self) -> Duration {
-        let drawn = || if self.is_noisy() { self.between(2, 200) } else { self.between(0, 1) };
-        self.now + self.round_trip.map_or_else(drawn, |both_ways| both_ways / 2)
+    pub(super) fn next_arrival(&self) -> Duration {
+        let transit = match self.round_trip {
+            Some(round_trip) => round_trip / 2,
+            None if self.is_noisy() => self.between(2, 200),
+            None => self.between(0, 1),
+        };
+        self.now + transit
     }
 
-    fn arrival(&mut self, wire: usize, way: usize) -> Duration {
-        let arrives = self.hop().max(self.wires[wire].arrives[way]);
-        self.wires[wire].arrives[way] = arrives;
-        arrives
-    }
-
-    /// Sends from a process. `arrives` gets its member, also if the process has ended since.
-    pub(super) fn send(&mut self, wire: usize, arrives: impl FnOnce(&mut SimNet, usize) + Send + 'static) {
-        let (due, member) = (self.arrival(wire, 0), self.wires[wire].member);
-        self.at(due, move |net| arrives(net, member));
+    /// Sends from a process. `on_arrival` gets its member, also if the process has ended since.
+    pub(super) fn send(&mut self, wire: usize, on_arrival: impl FnOnce(&mut SimNet, usize) + Send + 'static) {
+        let due = self.next_arrival().max(self.wires[wire].last_arrival_at_member);
+        self.wires[wire].last_arrival_at_member = due;
+        let member = self.wires[wire].member;
+        self.schedule(due, move |net| on_arrival(net, member));
     }
 
     /// Sends to a process. The message is lost with the connection.
-    pub(super) fn deliver(&mut self, wire: usize, what: String, arrives: impl FnOnce() + Send + 'static) {
+    pub(super) fn deliver(&mut self, wire: usize, what: String, on_arrival: impl FnOnce() + Send + 'static) {
         if self.wires[wire].is_down {
             return;
         }
-        let (due, losses) = (self.arrival(wire, 1), *self.wires[wire].losses.borrow());
-        self.at(due, move |net| {
+        let due = self.next_arrival().max(self.wires[wire].last_arrival_at_process);
+        self.wires[wire].last_arrival_at_process = due;
+        let losses = *self.wires[wire].losses.borrow();
+        self.schedule(due, move |net| {
             if *net.wires[wire].losses.borrow() == losses {
                 let name = net.wires[wire].name.clone();
                 net.note(format_args!("{name} < {what}"));
-                arrives();
+                on_arrival();
             }
         });
     }
 
     /// Whether a message gets from one member to another.
     pub(super) fn reaches(&self, from: usize, to: usize) -> bool {
-        matches!(
-            (self.health[from], self.health[to], from == to),
-            (MemberHealth::Up, MemberHealth::Up, _) | (MemberHealth::Cut, _, true)
-        )
+        match self.health[from] {
+            MemberHealth::Up => self.health[to] == MemberHealth::Up,
+            MemberHealth::Cut => from == to,
+            MemberHealth::Dead => false,
+        }
     }
 
     pub(super) fn disconnect(&mut self, wire: usize) {
         let wire = &mut self.wires[wire];
-        if !std::mem::replace(&mut wire.is_down, true) {
+        if !wire.is_down {
+            wire.is_down = true;
             wire.losses.send_modify(|losses| *losses += 1);
-            wire.arrives = Default::default();
+            wire.last_arrival_at_member = Duration::ZERO;
+            wire.last_arrival_at_process = Duration::ZERO;
         }
     }
 

@@ -16,7 +16,7 @@ use crate::store::memory::delivered_key;
 use crate::store::{Bucket, KeyScan, ScanValues, ScannedRecord};
 
 /// After this time without a heartbeat, a scan has lost its consumer.
-const SILENCE: Duration = Duration::from_secs(3);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The broker's side of a scan. It sends `None` when the process misses its heartbeats.
 pub(super) struct SimConsumer {
@@ -45,7 +45,9 @@ impl SimNet {
         self.groups[group].consumers = consumers;
     }
 
-    fn feed(&mut self, group: usize, SimConsumer { member, filter, cursor, reply }: &mut SimConsumer) -> u64 {
+    /// Sends a consumer the records after its cursor, and returns how many.
+    fn feed(&mut self, group: usize, consumer: &mut SimConsumer) -> u64 {
+        let SimConsumer { member, filter, cursor, reply } = consumer;
         let state = &self.replica(group, *member).state;
         let new = state.by_revision.range(*cursor + 1..).filter(|(_, key)| filter.selects(key.as_str()));
         let new: Vec<_> = new.map(|(_, key)| (key.clone(), state.records[key].clone())).collect();
@@ -60,10 +62,13 @@ impl SimNet {
     /// Ends the consumers whose heartbeats do not arrive.
     pub(super) fn end_scans(&mut self, group: usize) {
         for consumer in std::mem::take(&mut self.groups[group].consumers) {
-            let (wire, silent) = (&self.wires[consumer.reply.wire], self.now + SILENCE);
-            let is_cut_off = !self.reaches(consumer.member, wire.member) || wire.is_down || wire.arrives[1] > silent;
+            let wire = &self.wires[consumer.reply.wire];
+            let timeout_at = self.now + HEARTBEAT_TIMEOUT;
+            let is_cut_off = !self.reaches(consumer.member, wire.member)
+                || wire.is_down
+                || wire.last_arrival_at_process > timeout_at;
             if is_cut_off || self.is_away(group) {
-                self.at(silent, move |_| drop(consumer.reply.sender.send(None)));
+                self.schedule(timeout_at, move |_| drop(consumer.reply.sender.send(None)));
             } else if !consumer.reply.sender.is_closed() {
                 self.groups[group].consumers.push(consumer);
             }
@@ -81,16 +86,20 @@ impl SimScan {
     ) -> Result<SimScan, Unknown> {
         let unknown = |cause| Unknown::settled("create consumer", bucket.name(), cause);
         let (reply, deliveries) = bucket.link.request(&format!("scan {} {filter}", bucket.name())).map_err(unknown)?;
-        let (group, created) = (bucket.group, std::sync::OnceLock::new());
-        let create = move |net: &mut SimNet, own, opened: &ReplySender<u64>| {
+        let group = bucket.group;
+        // A resent request must not create a second consumer.
+        let created = std::sync::OnceLock::new();
+        let create = move |net: &mut SimNet, own_member, opened: &ReplySender<u64>| {
             let up: Vec<_> = (0..net.health.len()).filter(|member| net.health[*member] == MemberHealth::Up).collect();
             if net.is_away(group) {
                 return;
             }
-            // A majority decides on a consumer.
-            let Some(member) = net.pick(&up).filter(|_| up.contains(&own) && up.len() * 2 > net.health.len()) else {
+            let Some(member) = net.pick(&up) else { return };
+            // The creation of a consumer needs a majority.
+            let has_majority = up.len() * 2 > net.health.len();
+            if !has_majority || !up.contains(&own_member) {
                 return;
-            };
+            }
             let to_deliver = *created.get_or_init(|| {
                 let mut consumer = SimConsumer { member, filter: filter.clone(), cursor: after, reply: reply.clone() };
                 let count = net.feed(group, &mut consumer);
@@ -99,7 +108,8 @@ impl SimScan {
             });
             opened.send(net, member, "created", to_deliver);
         };
-        let to_deliver = bucket.link.repeat("create consumer", by, create, |_| Ok(())).await.map_err(unknown)?;
+        let to_deliver =
+            bucket.link.resend_until_admitted("create consumer", by, create, |_| Ok(())).await.map_err(unknown)?;
         Ok(SimScan { bucket, values, to_deliver, deliveries })
     }
 }
@@ -112,7 +122,7 @@ impl KeyScan for SimScan {
     async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
         let next = self.deliveries.next(self.bucket.env(), by).await.and_then(|next| next.ok_or(Cause::Timeout));
         let mut delivery = next.map_err(|cause| Unknown::settled("pass", self.bucket.name(), cause))?;
-        self.bucket.saw(delivery.version.revision);
+        self.bucket.raise_watermark(delivery.version.revision);
         if self.values == ScanValues::Without {
             delivery.version.value = delivery.version.value.map(|_| Bytes::new());
         }

@@ -34,7 +34,7 @@ use crate::env::{Env, Instant};
 use crate::failover;
 
 /// The default deadline of a request, as in the real store.
-pub(crate) const REQUEST_WITHIN: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An in-memory store. Clones share its buckets, and the last one drops them.
 #[derive(Clone)]
@@ -63,14 +63,20 @@ struct SimulatedLeader {
 
 impl StoreClock {
     fn now(&self) -> Timestamp {
-        let gone = SignedDuration::try_from(self.env.now().since(self.began)).unwrap_or(SignedDuration::MAX);
-        self.began_wall.saturating_add(gone.saturating_add(self.leader.lock().ahead)).unwrap_or(Timestamp::MAX)
+        let elapsed = SignedDuration::try_from(self.env.now().since(self.began)).unwrap_or(SignedDuration::MAX);
+        self.began_wall.saturating_add(elapsed.saturating_add(self.leader.lock().ahead)).unwrap_or(Timestamp::MAX)
     }
 }
 
 /// The processes that receive messages, by name.
 type ServingProcesses = Arc<Mutex<HashMap<String, mpsc::UnboundedSender<IncomingRequest>>>>;
-type OpenedBucket = (Arc<Mutex<BucketState>>, ServingProcesses);
+
+/// What all handles to one bucket share.
+#[derive(Clone)]
+struct OpenedBucket {
+    state: Arc<Mutex<BucketState>>,
+    processes: ServingProcesses,
+}
 
 impl MemoryStore {
     /// An empty store.
@@ -112,8 +118,8 @@ impl Store for MemoryStore {
     async fn open(&self, spec: &BucketSpec) -> Result<MemoryBucket, OpenError> {
         spec.check()?;
         let mut buckets = self.buckets.lock();
-        let new = || (Arc::new(Mutex::new(BucketState::new(spec))), ServingProcesses::default());
-        let (state, processes) = buckets.entry(spec.name.clone()).or_insert_with(new).clone();
+        let new = || OpenedBucket { state: Arc::new(Mutex::new(BucketState::new(spec))), processes: Arc::default() };
+        let OpenedBucket { state, processes } = buckets.entry(spec.name.clone()).or_insert_with(new).clone();
         let mut bucket = state.lock();
         bucket.adopt(spec)?;
         let age = bucket.age;
@@ -129,7 +135,7 @@ impl Store for MemoryStore {
     }
 }
 
-/// A bucket of a [`MemoryStore`] store.
+/// A bucket of a [`MemoryStore`].
 #[derive(Clone)]
 pub struct MemoryBucket {
     name: Arc<str>,
@@ -162,7 +168,8 @@ impl MemoryBucket {
         BucketCheckpoint { state: self.state.clone(), saved: self.state.lock().save() }
     }
 
-    fn with<T>(&self, work: impl FnOnce(&mut BucketState, Timestamp) -> T) -> T {
+    /// Runs `work` on the records after expiring the old ones, and gives it the store's time.
+    fn with_state<T>(&self, work: impl FnOnce(&mut BucketState, Timestamp) -> T) -> T {
         let mut state = self.state.lock();
         let now = self.clock.now();
         state.expire(now);
@@ -172,7 +179,7 @@ impl MemoryBucket {
 }
 
 impl Bucket for MemoryBucket {
-    type KeyScan = MemoryPass;
+    type KeyScan = MemoryScan;
 
     fn name(&self) -> &str {
         &self.name
@@ -195,11 +202,11 @@ impl Bucket for MemoryBucket {
     }
 
     fn deadline(&self) -> Instant {
-        failover::deadline(self.clock.env.now() + REQUEST_WITHIN)
+        failover::deadline(self.clock.env.now() + REQUEST_TIMEOUT)
     }
 
     async fn last(&self, key: &Key, _at_least: u64, _by: Instant) -> Result<Option<NewestVersion>, Unknown> {
-        Ok(self.with(|state, _| state.find(key)))
+        Ok(self.with_state(|state, _| state.find(key)))
     }
 
     async fn send(
@@ -210,66 +217,72 @@ impl Bucket for MemoryBucket {
         _by: Instant,
     ) -> Result<SendReply, Error> {
         check_value(self, key, &write)?;
-        Ok(self.with(|state, now| match state.admit(key, condition) {
+        Ok(self.with_state(|state, now| match state.admit(key, condition) {
             Ok(trail) => SendReply::Stored(state.write(key, write, trail, now)),
             Err(refusal) => SendReply::Refused(refusal),
         }))
     }
 
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        Ok(self.with(|state, _| state.purge(key, through)))
+        Ok(self.with_state(|state, _| state.purge(key, through)))
     }
 
     async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
-        self.with(|state, _| state.purge_all(filter, through));
+        self.with_state(|state, _| state.purge_all(filter, through));
         Ok(())
     }
 
     async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
-        self.with(|state, _| state.raise_age(ages));
+        self.with_state(|state, _| state.raise_age(ages));
         Ok(())
     }
 
     async fn index(&self, filter: &KeyFilter, _by: Instant) -> Result<KeyIndex, Unknown> {
-        self.with(|state, clock| state.index(filter, clock))
+        self.with_state(|state, clock| state.index(filter, clock))
             .map_err(|cause| Unknown::settled("index", &*self.name, cause))
     }
 
     async fn paged_index(&self, filter: &KeyFilter, _by: Instant) -> Result<KeyIndex, Unknown> {
-        self.with(|state, clock| state.index_up_to(coordproto::listing::PAGED_KEYS_MAX, filter, clock))
+        self.with_state(|state, clock| state.index_up_to(coordproto::listing::PAGED_KEYS_MAX, filter, clock))
             .map_err(|cause| Unknown::settled("index", &*self.name, cause))
     }
 
-    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, _by: Instant) -> Result<MemoryPass, Unknown> {
-        let (began, to_deliver, changed) = self.with(|state, _| {
+    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, _by: Instant) -> Result<MemoryScan, Unknown> {
+        Ok(self.with_state(|state, _| {
             let to_deliver = state.records.keys().filter(|key| filter.selects(key.as_str())).count() as u64;
-            (*state.last.borrow(), to_deliver, state.last.subscribe())
-        });
-        let bucket = self.clone();
-        let filter = filter.clone();
-        Ok(MemoryPass { bucket, filter, values, to_deliver, pending: to_deliver, began, cursor: 0, changed })
+            MemoryScan {
+                bucket: self.clone(),
+                filter: filter.clone(),
+                values,
+                to_deliver,
+                pending: to_deliver,
+                end_seq: *state.last.borrow(),
+                cursor: 0,
+                changed: state.last.subscribe(),
+            }
+        }))
     }
 
-    async fn scan_after(&self, after: u64, by: Instant) -> Result<MemoryPass, Unknown> {
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<MemoryScan, Unknown> {
         let scan = self.scan_keys(&KeyFilter::every(), ScanValues::With, by).await?;
-        let to_deliver = self.with(|state, _| state.by_revision.range(after + 1..).count() as u64);
-        Ok(MemoryPass { to_deliver, pending: to_deliver, cursor: after, ..scan })
+        let to_deliver = self.with_state(|state, _| state.by_revision.range(after + 1..).count() as u64);
+        Ok(MemoryScan { to_deliver, pending: to_deliver, cursor: after, ..scan })
     }
 
     async fn read_batch(&self, names: &[&str], _by: Instant) -> Result<BatchRead, Unknown> {
-        Ok(self.with(|state, _| state.copy(names)))
+        Ok(self.with_state(|state, _| state.read_batch(names)))
     }
 
     async fn scan_all(&self, _by: Instant) -> Result<FullScan, Unknown> {
-        let counted = self.with(|state, _| state.records.len() as u64);
+        let counted = self.with_state(|state, _| state.records.len() as u64);
         let mut entries = Vec::new();
         let mut last = 0;
         loop {
             // Let other tasks run between two records, as they do between two messages.
             tokio::task::yield_now().await;
-            let next = self.with(|state, clock| match state.by_revision.range(last + 1..).next() {
+            let next = self.with_state(|state, clock| match state.by_revision.range(last + 1..).next() {
                 Some((_, key)) => Ok((key.clone(), state.records[key].clone())),
-                None => Err(state.standing(clock)),
+                None => Err(state.stream_state(clock)),
             });
             match next {
                 Ok((key, version)) => {
@@ -284,7 +297,7 @@ impl Bucket for MemoryBucket {
     }
 
     async fn stream_state(&self, _by: Instant) -> Result<StreamState, Unknown> {
-        let stream = self.with(|state, clock| state.standing(clock));
+        let stream = self.with_state(|state, clock| state.stream_state(clock));
         self.notes.set_records(stream.records);
         Ok(stream)
     }
@@ -301,20 +314,20 @@ impl Bucket for MemoryBucket {
 
     async fn head(&self, _by: Instant) -> Result<Option<StreamHead>, Unknown> {
         let origin = StreamOrigin::new(Timestamp::UNIX_EPOCH, self.clock.leader.lock().since, 0);
-        Ok(Some(self.with(|state, clock| state.head(clock, origin))))
+        Ok(Some(self.with_state(|state, clock| state.head(clock, origin))))
     }
 
     async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, _by: Instant) -> Result<StreamTail, Unknown> {
-        Ok(self.with(|state, _| state.tail(filter, after, most)))
+        Ok(self.with_state(|state, _| state.tail(filter, after, most)))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
         let unknown = |cause| Unknown::settled("ask", name, cause);
         let (reply, replied) = oneshot::channel();
-        let asked = IncomingRequest::new(message, move |payload| drop(reply.send(payload)));
+        let request = IncomingRequest::new(message, move |payload| drop(reply.send(payload)));
         let process = self.processes.lock().get(name).cloned();
         let process = process.ok_or_else(|| unknown(Cause::NoResponders))?;
-        process.send(asked).map_err(|_ended| unknown(Cause::NoResponders))?;
+        process.send(request).map_err(|_ended| unknown(Cause::NoResponders))?;
         match self.clock.env.within(by, replied).await {
             Ok(Ok(payload)) => Ok(payload),
             // A process that drops a message does not say so.
@@ -340,18 +353,20 @@ impl Bucket for MemoryBucket {
 }
 
 /// A scan of a [`MemoryBucket`]. It walks the current revisions, and counts down those that existed at its start.
-pub struct MemoryPass {
+pub struct MemoryScan {
     bucket: MemoryBucket,
     filter: KeyFilter,
     values: ScanValues,
     to_deliver: u64,
     pending: u64,
-    began: u64,
+    /// The bucket's last sequence at the scan's start.
+    end_seq: u64,
+    /// The revision of the last delivery.
     cursor: u64,
     changed: watch::Receiver<u64>,
 }
 
-impl KeyScan for MemoryPass {
+impl KeyScan for MemoryScan {
     fn to_deliver(&self) -> u64 {
         self.to_deliver
     }
@@ -362,22 +377,22 @@ impl KeyScan for MemoryPass {
             tokio::task::yield_now().await;
             self.changed.mark_unchanged();
             let cursor = self.cursor;
-            let found = self.bucket.with(|state, _| {
+            let found = self.bucket.with_state(|state, _| {
                 let mut after = state.by_revision.range(cursor + 1..);
                 let (_, key) = after.find(|(_, key)| self.filter.selects(key.as_str()))?;
                 let version = state.records[key].clone();
                 let key = key.clone();
                 // A record rewritten during the scan is behind its end, and no longer counted.
-                let left = self.began.saturating_sub(version.revision) > 0
+                let has_more = version.revision < self.end_seq
                     && state
                         .by_revision
-                        .range(version.revision + 1..=self.began)
+                        .range(version.revision + 1..=self.end_seq)
                         .any(|(_, key)| self.filter.selects(key.as_str()));
-                Some((key, version, left))
+                Some((key, version, has_more))
             });
-            if let Some((key, mut version, left)) = found {
+            if let Some((key, mut version, has_more)) = found {
                 self.cursor = version.revision;
-                self.pending = if left { self.pending.saturating_sub(1).max(1) } else { 0 };
+                self.pending = if has_more { self.pending.saturating_sub(1).max(1) } else { 0 };
                 if self.values == ScanValues::Without {
                     version.value = version.value.map(|_| Bytes::new());
                 }
@@ -444,13 +459,13 @@ mod tests {
             put(key).await;
         }
         let by = bucket.deadline();
-        let mut pass = bucket.scan_keys(&KeyClass::seat().filter(), ScanValues::With, by).await.unwrap();
+        let mut scan = bucket.scan_keys(&KeyClass::seat().filter(), ScanValues::With, by).await.unwrap();
         put(&keys[2]).await;
         let mut delivered = Vec::new();
         while delivered.is_empty() || delivered.last() != Some(&0) {
-            delivered.push(pass.next(by).await.unwrap().pending);
+            delivered.push(scan.next(by).await.unwrap().pending);
         }
-        assert_eq!((pass.to_deliver(), delivered.len()), (3, 2), "its end comes before the third");
-        assert_eq!(pass.next(by).await.unwrap().key.as_ref(), Some(&keys[2]), "which comes behind its end");
+        assert_eq!((scan.to_deliver(), delivered.len()), (3, 2), "its end comes before the third");
+        assert_eq!(scan.next(by).await.unwrap().key.as_ref(), Some(&keys[2]), "which comes behind its end");
     }
 }

@@ -19,8 +19,8 @@ use crate::store::{
     BatchRead, BucketSpec, NewestVersion, OpenError, ReplicaSnapshot, WriteCondition, WriteContent, WriteRefusal,
 };
 
-/// The most keys in one copy, as in a batched direct get.
-pub(super) const COPY_KEYS: usize = 1024;
+/// The most keys in one batch, as on NATS.
+pub(super) const BATCH_KEYS_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct BucketState {
@@ -70,7 +70,7 @@ impl BucketState {
         self.last.send_replace(saved.last_seq);
     }
 
-    pub(crate) fn standing(&self, clock: Timestamp) -> StreamState {
+    pub(crate) fn stream_state(&self, clock: Timestamp) -> StreamState {
         StreamState { clock, last_seq: *self.last.borrow(), records: self.records.len() as u64 }
     }
 
@@ -94,11 +94,11 @@ impl BucketState {
 
     /// Compares a write's condition, and returns the trail to store with it.
     pub(crate) fn admit(&self, key: &Key, condition: Option<WriteCondition>) -> Result<AttemptTrail, WriteRefusal> {
-        let stands = self.records.get(key).map_or(0, |version| version.revision);
+        let current = self.records.get(key).map_or(0, |version| version.revision);
         match condition {
-            Some(condition) if condition.over < stands => Err(WriteRefusal::Newer(stands)),
-            Some(condition) if condition.over > stands => Err(WriteRefusal::Doubtful),
-            Some(condition) => Ok(AttemptTrail { over: Some(stands), text: condition.attempt.map(Into::into) }),
+            Some(condition) if condition.over < current => Err(WriteRefusal::Newer(current)),
+            Some(condition) if condition.over > current => Err(WriteRefusal::Doubtful),
+            Some(condition) => Ok(AttemptTrail { over: Some(current), text: condition.attempt.map(Into::into) }),
             None => Ok(AttemptTrail::default()),
         }
     }
@@ -152,36 +152,37 @@ impl BucketState {
         if keys.len() as u64 > most {
             return Err(Cause::TooMany { keys: keys.len() as u64, most });
         }
-        Ok(KeyIndex::of_keys(keys, self.standing(clock)))
+        Ok(KeyIndex::of_keys(keys, self.stream_state(clock)))
     }
 
-    pub(crate) fn copy(&self, names: &[impl AsRef<str>]) -> BatchRead {
-        let mut held = BTreeMap::new();
+    pub(crate) fn read_batch(&self, names: &[impl AsRef<str>]) -> BatchRead {
+        let mut found = BTreeMap::new();
         for name in names.iter().map(AsRef::as_ref) {
             match name.strip_suffix('>') {
                 Some(prefix) => {
                     let from = self.records.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
-                    held.extend(from.take_while(|(key, _)| key.as_str().starts_with(prefix)));
+                    found.extend(from.take_while(|(key, _)| key.as_str().starts_with(prefix)));
                 }
                 None if name.ends_with('*') => {
                     let prefix = name.trim_end_matches('*');
-                    let has_one_more =
+                    let has_one_more_segment =
                         |key: &Key| key.as_str().strip_prefix(prefix).is_some_and(|rest| !rest.contains('.'));
-                    held.extend(self.records.iter().filter(|(key, _)| has_one_more(key)));
+                    found.extend(self.records.iter().filter(|(key, _)| has_one_more_segment(key)));
                 }
-                None => held.extend(self.records.get_key_value(name)),
+                None => found.extend(self.records.get_key_value(name)),
             }
         }
-        if held.len() > COPY_KEYS {
+        if found.len() > BATCH_KEYS_MAX {
             return BatchRead::TooMuch;
         }
-        let last_seq = (!held.is_empty()).then(|| *self.last.borrow());
-        let entries = held.into_iter().map(|(key, version)| (key.clone(), version.clone())).collect();
+        // The broker's empty reply has no sequence.
+        let last_seq = if found.is_empty() { None } else { Some(*self.last.borrow()) };
+        let entries = found.into_iter().map(|(key, version)| (key.clone(), version.clone())).collect();
         BatchRead::Whole(ReplicaSnapshot { entries, last_seq })
     }
 
     pub(crate) fn head(&self, clock: Timestamp, origin: StreamOrigin) -> StreamHead {
-        let stream = self.standing(clock);
+        let stream = self.stream_state(clock);
         let first_seq = self.by_revision.keys().next().map_or(stream.last_seq + 1, |first| *first);
         let size =
             |(key, version): (&Key, &KeyVersion)| key.as_str().len() + version.value.as_ref().map_or(0, Bytes::len);
@@ -191,14 +192,15 @@ impl BucketState {
     pub(crate) fn tail(&self, filter: &KeyFilter, after: u64, most: usize) -> StreamTail {
         let later = self.by_revision.range((Bound::Excluded(after), Bound::Unbounded));
         let mut keys = later.map(|(_, key)| key).filter(|key| filter.selects(key.as_str()));
-        let entries = keys.by_ref().take(most.clamp(1, COPY_KEYS)).map(|key| (key.clone(), self.records[key].clone()));
+        let entries =
+            keys.by_ref().take(most.clamp(1, BATCH_KEYS_MAX)).map(|key| (key.clone(), self.records[key].clone()));
         StreamTail::new(entries.collect(), 0, keys.count() as u64)
     }
 }
 
 /// A scan delivers the barrier without its key, as on NATS.
 pub(crate) fn delivered_key(key: Key) -> Option<Key> {
-    (key != Key::barrier()).then_some(key)
+    if key == Key::barrier() { None } else { Some(key) }
 }
 
 /// Listings skip the barrier's key.

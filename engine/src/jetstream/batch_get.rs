@@ -1,7 +1,7 @@
 //! Reads many records in one request, with a batch of direct gets. Any replica of the stream may answer.
 //!
-//! The result is one replica's copy at one instant; [`coordproto::jetstream::direct`] checks that it is complete. The replica may
-//! be stale: [`BatchSnapshot::last_seq`] shows how far its copy had come.
+//! The result is one replica's records at one instant; [`coordproto::jetstream::direct`] checks that it is complete. The replica
+//! may be stale: [`BatchSnapshot::last_seq`] shows which writes it had applied.
 //!
 //! A frozen member never answers. After a short silence, another attempt starts beside the first, and the first complete
 //! result counts. Every attempt has a reply subject of its own, so that the replies of two members never mix.
@@ -36,17 +36,17 @@ use crate::meter::{CostMeter, MeteredRequest};
 const OP: &str = "batched read";
 
 /// The silence after which another attempt starts. A random part of up to the same length is added.
-const HEDGE: Duration = Duration::from_millis(100);
+const HEDGE_AFTER: Duration = Duration::from_millis(100);
 /// The most open attempts.
-const MOST_ATTEMPTS: usize = 4;
+const OPEN_ATTEMPTS_MAX: usize = 4;
 /// How long the oldest attempt may take before another replaces it at the limit. A busy cluster answers late, and a faster
 /// replacement would drop every attempt before its reply.
-const PATIENCE: Duration = Duration::from_secs(1);
+const OLDEST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of a batch of direct gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BatchGet {
-    /// The copy of one replica at one instant.
+    /// The records of one replica at one instant.
     Snapshot(BatchSnapshot),
     /// Too much for one reply. More than 1,024 subjects match, the records are too large, or the request itself is too
     /// large for the broker.
@@ -60,6 +60,13 @@ pub struct BatchSnapshot {
     pub records: Vec<StreamRecord>,
     /// The last stream sequence of the replica. `None` if nothing matches, because that reply does not contain it.
     pub last_seq: Option<u64>,
+}
+
+/// The records of one replica after a sequence.
+pub(crate) struct RecordBatch {
+    pub(crate) records: Vec<StreamRecord>,
+    /// How many more records the replica had.
+    pub(crate) pending: u64,
 }
 
 /// One record, from a batch or a scan.
@@ -100,35 +107,40 @@ impl Jetstream {
         if body.len() > self.max_payload() {
             return Ok(BatchGet::TooMuch);
         }
-        Ok(self.batch(stream, DirectBatch::of(stream), body.freeze(), Duration::ZERO, by).await?.0)
+        Ok(self.batch(stream, DirectBatch::of(stream), body.freeze(), Duration::ZERO, by).await?.result)
     }
 
-    /// Reads up to `most` records after sequence `after` that match `filter`, from one replica at one instant. Also returns
-    /// how many more it had. The replica may be stale. A second attempt waits longer by the broker's expected `work`.
+    /// Reads up to `max_records` records after sequence `after` that match `filter`, from one replica at one instant.
+    /// The replica may be stale. A second attempt also waits for `broker_time`, the broker's expected work on the first.
     pub(crate) async fn next_many(
         &self,
         stream: &str,
         filter: &str,
-        (after, most): (u64, usize),
-        work: Duration,
+        after: u64,
+        max_records: usize,
+        broker_time: Duration,
         by: Instant,
-    ) -> Result<(Vec<StreamRecord>, u64), Unknown> {
-        let body = self.desk().carve(|into| requests::next_after(into, filter, after, most.clamp(1, MOST_RECORDS)));
-        match self.batch(stream, DirectBatch::tail_of(stream), body, work, by).await? {
-            (BatchGet::Snapshot(snapshot), pending) => Ok((snapshot.records, pending)),
-            (BatchGet::TooMuch, _) => Err(Unknown::settled(OP, stream, Cause::Unavailable { code: 413, err_code: 0 })),
+    ) -> Result<RecordBatch, Unknown> {
+        let body = self
+            .router()
+            .write_to_block(|into| requests::next_after(into, filter, after, max_records.clamp(1, MOST_RECORDS)));
+        let BatchAnswer { result, pending } =
+            self.batch(stream, DirectBatch::tail_of(stream), body, broker_time, by).await?;
+        match result {
+            BatchGet::Snapshot(snapshot) => Ok(RecordBatch { records: snapshot.records, pending }),
+            BatchGet::TooMuch => Err(Unknown::settled(OP, stream, Cause::Unavailable { code: 413, err_code: 0 })),
         }
     }
 
     async fn batch(
         &self,
         stream: &str,
-        empty: DirectBatch<'_>,
+        empty_batch: DirectBatch<'_>,
         payload: Bytes,
-        work: Duration,
+        broker_time: Duration,
         by: Instant,
     ) -> Result<BatchAnswer, Unknown> {
-        let call = OutgoingRequest {
+        let request = OutgoingRequest {
             kind: RequestKind::Direct,
             op: OP,
             resource: stream,
@@ -137,198 +149,218 @@ impl Jetstream {
             payload,
             by,
         };
-        let mut asking = BatchRequest::begin(self, call, empty).await?;
+        let mut batch = BatchRequest::begin(self, request, empty_batch).await?;
         let answer = loop {
-            match poll_fn(|context| asking.poll(context)).await {
+            match poll_fn(|context| batch.poll(context)).await {
                 BatchStep::Done(answer) => break answer,
-                BatchStep::Idle => asking.hedge(work),
+                BatchStep::CheckHedge => batch.hedge_if_due(broker_time),
             }
         };
-        if let Ok((BatchGet::Snapshot(BatchSnapshot { records, .. }), _)) = &answer
-            && let Some(last) = records.last()
+        if let Ok(BatchAnswer { result: BatchGet::Snapshot(snapshot), .. }) = &answer
+            && let Some(last) = snapshot.records.last()
         {
-            self.learn(stream, |mark| mark.raise_read(last.revision, last.time));
+            self.update_watermark(stream, |watermark| watermark.raise_read(last.revision, last.time));
         }
         answer
     }
 }
 
-/// A result, and how many more records its replica had.
-type BatchAnswer = (BatchGet, u64);
+/// The complete reply to one attempt.
+struct BatchAnswer {
+    result: BatchGet,
+    /// How many more records its replica had.
+    pending: u64,
+}
 
 /// The next step of a request.
 enum BatchStep {
     /// The request has its result.
     Done(Result<BatchAnswer, Unknown>),
     /// Check whether another attempt is due.
-    Idle,
+    CheckHedge,
 }
 
 /// A request and its attempts, the oldest first.
 struct BatchRequest<'a> {
     jetstream: &'a Jetstream,
-    call: OutgoingRequest<'a>,
+    request: OutgoingRequest<'a>,
     /// Every attempt starts with this batch.
-    empty: DirectBatch<'a>,
+    empty_batch: DirectBatch<'a>,
     meter: MeteredRequest,
     permit: FlowPermit<'a>,
     /// The last attempt runs the timer, even after it failed.
     attempts: Vec<BatchAttempt<'a>>,
     /// The time of the last reply or the last new attempt.
-    heard: Instant,
+    last_activity: Instant,
     /// Why the last reply was not usable.
-    doubt: Option<Cause>,
+    last_cause: Option<Cause>,
 }
 
 impl<'a> BatchRequest<'a> {
     /// Sends the first attempt.
     async fn begin(
         jetstream: &'a Jetstream,
-        mut call: OutgoingRequest<'a>,
-        empty: DirectBatch<'a>,
+        mut request: OutgoingRequest<'a>,
+        empty_batch: DirectBatch<'a>,
     ) -> Result<BatchRequest<'a>, Unknown> {
-        let permit = jetstream.permit(&call).await?;
+        let permit = jetstream.permit(&request).await?;
         let (first, reply) = loop {
-            let attempt = BatchAttempt::begin(jetstream, &call, empty.clone());
-            if !jetstream.desk().moves.holds(HeldRequests::Requests) {
+            let attempt = BatchAttempt::begin(jetstream, &request, empty_batch.clone());
+            if !jetstream.router().moves.holds(HeldRequests::Requests) {
                 break attempt;
             }
             drop(attempt);
-            jetstream.released(HeldRequests::Requests, call.by).await.map_err(|cause| call.unsent(cause))?;
+            jetstream.released(HeldRequests::Requests, request.by).await.map_err(|cause| request.unsent(cause))?;
         };
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !jetstream.connected() {
-            return Err(call.unsent(Cause::Disconnected));
+            return Err(request.unsent(Cause::Disconnected));
         }
-        let bytes = wire_len(&call.subject, None, &call.payload) + reply.len();
-        let message = call.message(reply);
-        jetstream.hand_over(&call, &first.waiting, message).await?;
+        let bytes = wire_len(&request.subject, None, &request.payload) + reply.len();
+        let message = request.message(reply);
+        jetstream.enqueue(&request, &first.registration, message).await?;
         let meter = CostMeter::request();
-        jetstream.desk().counters.request(call.kind);
-        let heard = jetstream.env().now();
-        let asking = BatchRequest { permit, jetstream, call, empty, meter, attempts: vec![first], heard, doubt: None };
-        asking.sent(bytes);
-        asking.attempts[0].waiting.turn().await;
-        Ok(asking)
+        jetstream.router().counters.request(request.kind);
+        let last_activity = jetstream.env().now();
+        let batch = BatchRequest {
+            permit,
+            jetstream,
+            request,
+            empty_batch,
+            meter,
+            attempts: vec![first],
+            last_activity,
+            last_cause: None,
+        };
+        batch.count_sent(bytes);
+        batch.attempts[0].registration.yield_once().await;
+        Ok(batch)
     }
 
-    fn sent(&self, bytes: usize) {
-        add(&self.jetstream.desk().counters.bytes_out, bytes);
+    fn count_sent(&self, bytes: usize) {
+        add(&self.jetstream.router().counters.bytes_out, bytes);
         self.meter.sent(bytes);
         self.permit.sent(bytes);
     }
 
     /// Starts another attempt if one is due.
-    fn hedge(&mut self, work: Duration) {
+    fn hedge_if_due(&mut self, broker_time: Duration) {
         let now = self.jetstream.env().now();
-        let open = self.attempts.iter().filter(|attempt| !attempt.failed).count();
-        let mut due = self.heard + self.jetstream.flow().patience(HEDGE) + work * u32::from(open > 0);
-        if open >= MOST_ATTEMPTS
+        let open_attempts = self.attempts.iter().filter(|attempt| !attempt.failed).count();
+        let mut due = self.last_activity + self.jetstream.flow().patience(HEDGE_AFTER);
+        if open_attempts > 0 {
+            // The broker may still be working on an open attempt.
+            due = due + broker_time;
+        }
+        if open_attempts >= OPEN_ATTEMPTS_MAX
             && let Some(oldest) = self.attempts.iter().find(|attempt| !attempt.failed)
         {
-            due = due.max(oldest.began + PATIENCE);
+            due = due.max(oldest.began + OLDEST_ATTEMPT_TIMEOUT);
         }
         // The client's own member serves its batches in order, abandoned ones too, and reads no other request meanwhile.
-        if open >= 2
-            && let Some(late) = *self.jetstream.desk().late_record.lock()
+        if open_attempts >= 2
+            && let Some(late) = *self.jetstream.router().late_record_at.lock()
         {
-            due = due.max((late + PATIENCE).min(self.heard + 3 * PATIENCE));
+            due = due.max((late + OLDEST_ATTEMPT_TIMEOUT).min(self.last_activity + 3 * OLDEST_ATTEMPT_TIMEOUT));
         }
-        if now >= due && self.send(open) {
+        if now >= due && self.start_attempt(open_attempts) {
             return;
         }
         if let Some(last) = self.attempts.last() {
-            last.waiting.resend_at(due.max(now) + self.jetstream.env().jitter(HEDGE));
+            last.registration.resend_at(due.max(now) + self.jetstream.env().jitter(HEDGE_AFTER));
         }
     }
 
     /// Starts one more attempt. Skips it if the connection has no resend left, is lost, or has a full queue.
-    fn send(&mut self, open: usize) -> bool {
-        if !self.jetstream.take_resend(self.call.stream()) {
+    fn start_attempt(&mut self, open_attempts: usize) -> bool {
+        if !self.jetstream.take_resend(self.request.stream()) {
             return false;
         }
-        let (attempt, reply) = BatchAttempt::begin(self.jetstream, &self.call, self.empty.clone());
-        let bytes = wire_len(&self.call.subject, None, &self.call.payload) + reply.len();
-        let message = self.call.message(reply);
+        let (attempt, reply) = BatchAttempt::begin(self.jetstream, &self.request, self.empty_batch.clone());
+        let bytes = wire_len(&self.request.subject, None, &self.request.payload) + reply.len();
+        let message = self.request.message(reply);
         if !self.jetstream.connected()
             || !matches!(self.jetstream.client().publish_message(message).now_or_never(), Some(Ok(())))
         {
             return false;
         }
         self.attempts.retain(|attempt| !attempt.failed);
-        if open >= MOST_ATTEMPTS {
+        if open_attempts >= OPEN_ATTEMPTS_MAX {
             self.attempts.remove(0);
         }
-        self.heard = attempt.began;
+        self.last_activity = attempt.began;
         self.attempts.push(attempt);
-        add(&self.jetstream.desk().counters.resends, 1);
+        add(&self.jetstream.router().counters.resends, 1);
         self.meter.resent();
-        self.sent(bytes);
+        self.count_sent(bytes);
         true
     }
 
     /// Processes the replies of every attempt. One complete result is enough.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<BatchStep> {
-        let mut heard = false;
-        let mut quiet = false;
-        let mut expired = false;
-        let mut lost = false;
-        for n in 0..self.attempts.len() {
-            while let Poll::Ready(event) = self.attempts[n].waiting.poll(context) {
+        let mut has_reply = false;
+        let mut is_hedge_due = false;
+        let mut is_expired = false;
+        let mut is_disconnected = false;
+        for index in 0..self.attempts.len() {
+            while let Poll::Ready(event) = self.attempts[index].registration.poll(context) {
                 match event {
                     RequestEvent::Reply(message) => {
-                        if let Some(many) = self.take(n, message) {
-                            self.jetstream.record_reply(self.call.stream(), self.attempts[n].began);
-                            return Poll::Ready(BatchStep::Done(Ok((many, self.attempts[n].batch.pending()))));
+                        if let Some(result) = self.take(index, message) {
+                            self.jetstream.record_reply(self.request.stream(), self.attempts[index].began);
+                            let pending = self.attempts[index].batch.pending();
+                            return Poll::Ready(BatchStep::Done(Ok(BatchAnswer { result, pending })));
                         }
-                        heard = true;
-                        continue;
+                        has_reply = true;
                     }
-                    RequestEvent::Resend => {
-                        quiet = true;
-                        continue;
+                    RequestEvent::Resend => is_hedge_due = true,
+                    // A request repeats these two events at every poll.
+                    RequestEvent::Expired => {
+                        is_expired = true;
+                        break;
                     }
-                    RequestEvent::Expired => expired = true,
-                    RequestEvent::Failed => lost = true,
+                    RequestEvent::Failed => {
+                        is_disconnected = true;
+                        break;
+                    }
                 }
-                break;
             }
         }
-        if heard {
-            self.heard = self.jetstream.env().now();
+        if has_reply {
+            self.last_activity = self.jetstream.env().now();
         }
-        if lost {
-            Poll::Ready(BatchStep::Done(Err(self.call.unanswered(Cause::Disconnected))))
-        } else if expired {
-            let cause = self.doubt.take().unwrap_or_else(|| {
-                add(&self.jetstream.desk().counters.timeouts, 1);
+        if is_disconnected {
+            Poll::Ready(BatchStep::Done(Err(self.request.unanswered(Cause::Disconnected))))
+        } else if is_expired {
+            let cause = self.last_cause.take().unwrap_or_else(|| {
+                add(&self.jetstream.router().counters.timeouts, 1);
                 Cause::Timeout
             });
-            Poll::Ready(BatchStep::Done(Err(self.call.unanswered(cause))))
-        } else if quiet {
-            Poll::Ready(BatchStep::Idle)
+            Poll::Ready(BatchStep::Done(Err(self.request.unanswered(cause))))
+        } else if is_hedge_due {
+            Poll::Ready(BatchStep::CheckHedge)
         } else {
             Poll::Pending
         }
     }
 
     /// Returns the result if this message completes it.
-    fn take(&mut self, n: usize, message: Message) -> Option<BatchGet> {
+    fn take(&mut self, index: usize, message: Message) -> Option<BatchGet> {
         self.meter.received(message.length);
         self.permit.received(message.length);
-        let attempt = &mut self.attempts[n];
+        let attempt = &mut self.attempts[index];
         if attempt.failed {
             return None;
         }
         let status = status(&message);
         let text = message.description.clone();
         match attempt.take(message) {
-            Ok(many) => many,
+            Ok(result) => result,
             Err(cause) => {
-                let unknown = self.call.unanswered(cause.clone());
+                let unknown = self.request.unanswered(cause.clone());
                 tracing::debug!(%unknown, status, text, "answer_refused");
                 attempt.failed = true;
-                self.doubt = Some(cause);
+                self.last_cause = Some(cause);
                 None
             }
         }
@@ -337,7 +369,7 @@ impl<'a> BatchRequest<'a> {
 
 /// One attempt: one request, answered by one member.
 struct BatchAttempt<'a> {
-    waiting: PendingRequest<'a>,
+    registration: PendingRequest<'a>,
     began: Instant,
     batch: DirectBatch<'a>,
     records: Vec<StreamRecord>,
@@ -348,18 +380,18 @@ struct BatchAttempt<'a> {
 impl<'a> BatchAttempt<'a> {
     fn begin(
         jetstream: &'a Jetstream,
-        call: &OutgoingRequest<'a>,
+        request: &OutgoingRequest<'a>,
         batch: DirectBatch<'a>,
     ) -> (BatchAttempt<'a>, Subject) {
         let began = jetstream.env().now();
-        let next = began + jetstream.distance().allow(HEDGE, 1) + jetstream.env().jitter(HEDGE);
-        let (waiting, reply) = jetstream.desk().wait(call.by, Some(next), ReplyCapacity::Batch);
-        (BatchAttempt { waiting, began, batch, records: Vec::new(), failed: false }, reply)
+        let next = began + jetstream.distance().allow(HEDGE_AFTER, 1) + jetstream.env().jitter(HEDGE_AFTER);
+        let (registration, reply) = jetstream.router().register(request.by, Some(next), ReplyCapacity::Batch);
+        (BatchAttempt { registration, began, batch, records: Vec::new(), failed: false }, reply)
     }
 
     /// Processes the next message of the batch.
     fn take(&mut self, message: Message) -> Result<Option<BatchGet>, Cause> {
-        let headers = message.headers.as_ref().into_iter().flat_map(pairs);
+        let headers = message.headers.as_ref().into_iter().flat_map(header_pairs);
         match self.batch.take(status(&message), message.description.as_deref(), headers)? {
             BatchPart::Record(found) => {
                 if self.records.is_empty() {
@@ -381,6 +413,6 @@ impl<'a> BatchAttempt<'a> {
 }
 
 /// All headers as pairs. Values of the same name keep their order.
-pub(super) fn pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+pub(super) fn header_pairs(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
     headers.iter().flat_map(|(name, values)| values.iter().map(move |value| (name.as_ref(), value.as_str())))
 }

@@ -1,6 +1,8 @@
-//! Connects to the broker, reconnects, and tracks the state of each stream.
+//! Connects to the broker, and reconnects. `watermarks` tracks the state of each stream.
 //!
 //! Uses `async_nats`. Tests: in this file, and `engine/tests/engine/jetstream.rs`.
+
+mod watermarks;
 
 use std::error::Error as _;
 use std::hash::{BuildHasher, RandomState};
@@ -18,7 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::counters::ConnectionStats;
-use super::flow::{FlowControl, PUBLISHES, REQUESTS};
+use super::flow::{API_REQUESTS_MAX, FlowControl, PUBLISHES_MAX};
 use super::lame_duck::{ConnectionMover, HeldRequests};
 use super::reply_router::{LinkState, ReplyRouter};
 use super::resend::ResendLimit;
@@ -31,15 +33,15 @@ use crate::env::{Env, Instant};
 use crate::tasks::{self, Task};
 
 /// The longest wait between two attempts at the first connection.
-const RETRY: Duration = Duration::from_millis(250);
+const FIRST_CONNECT_RETRY_MAX: Duration = Duration::from_millis(250);
 /// When a broker stops, all its clients reconnect. They spread their attempts over this time.
-pub(super) const SPREAD: Duration = Duration::from_millis(500);
+pub(super) const RECONNECT_SPREAD: Duration = Duration::from_millis(500);
 /// The same for a move to another server.
 const MOVE_SPREAD: Duration = Duration::from_millis(10);
 /// How often a silent connection is pinged. Three pings without a reply end it.
-const PING: Duration = Duration::from_secs(1);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long one attempt to connect may take.
-const ATTEMPT: Duration = Duration::from_secs(2);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The settings of a connection.
 #[derive(Clone, Debug)]
@@ -116,12 +118,12 @@ struct JetstreamInner {
     domain_api: Option<Box<str>>,
     bursts: Bursts,
     clocks: MemberClocks,
-    desk: Arc<ReplyRouter>,
+    router: Arc<ReplyRouter>,
     flow: FlowControl,
     resend_limit: Mutex<ResendLimit>,
     request_timeout: Duration,
     /// The highest known sequence of each stream.
-    marks: Mutex<HashMap<Box<str>, StreamWatermark>>,
+    watermarks: Mutex<HashMap<Box<str>, StreamWatermark>>,
     /// How many streams were reset to an older state.
     restarts: AtomicU64,
     /// The revisions that a stream lost in a reset. The stream assigns them again.
@@ -129,7 +131,7 @@ struct JetstreamInner {
     /// Ends the attempts to reconnect when it is dropped.
     _in_use: Arc<()>,
     _replies: Task<()>,
-    _wheel: Task<()>,
+    _timers: Task<()>,
     _mover: Task<()>,
     _roamer: Option<Task<()>>,
 }
@@ -179,41 +181,51 @@ impl Jetstream {
                     .map_err(|error| ConnectError::BadUrl { url: url.clone(), reason: error.to_string() })
             })
             .collect::<Result<Vec<_>, _>>()?;
-        let desk_of_client: Arc<OnceLock<Arc<ReplyRouter>>> = Arc::default();
-        let heard = desk_of_client.clone();
+        // The client needs its callbacks before it connects, but the router needs the connected client's id.
+        let shared_router: Arc<OnceLock<Arc<ReplyRouter>>> = Arc::default();
+        let router_for_events = shared_router.clone();
         let in_use = Arc::new(());
         let handles = Arc::downgrade(&in_use);
         let is_dropped = move || handles.strong_count() == 0;
-        let delays = dial_delays(env.clone(), addresses.len(), desk_of_client.clone(), is_dropped.clone());
+        let delays = dial_delays(env.clone(), addresses.len(), shared_router.clone(), is_dropped.clone());
         let client_name = Arc::<str>::from(&*options.name);
-        let plain = base.name(&options.name).ping_interval(PING).connection_timeout(ATTEMPT);
-        let base = plain.clone().max_reconnects(None).reconnect_delay_callback(delays).event_callback(move |event| {
-            let desk = heard.get().cloned();
-            let client = client_name.clone();
-            async move { hear(desk.as_deref(), &client, &event) }
-        });
-        let (base, refusals) = match roaming {
-            Some(roaming) => (roaming.in_turn(base, &env, is_dropped), addresses.len()),
-            None => (base, 1),
+        let without_callbacks = base.name(&options.name).ping_interval(PING_INTERVAL).connection_timeout(DIAL_TIMEOUT);
+        let base = without_callbacks.clone().max_reconnects(None).reconnect_delay_callback(delays).event_callback(
+            move |event| {
+                let router = router_for_events.get().cloned();
+                let client = client_name.clone();
+                async move { handle_event(router.as_deref(), &client, &event) }
+            },
+        );
+        // With roaming, one server's refusal is not final, because another may accept this client.
+        let refusals_max = if roaming.is_some() { addresses.len() } else { 1 };
+        let base = match roaming {
+            Some(roaming) => roaming.in_turn(base, &env, is_dropped),
+            None => base,
         };
-        let client = first_connection(&env, &addresses, base, &options, urls, refusals).await?;
+        let client = first_connection(&env, &addresses, base, &options, urls, refusals_max).await?;
         // Every request and reply contains this id. The system's randomness makes it unique to this connection.
-        let own = RandomState::new().hash_one(client.server_info().client_id) >> 16;
-        let prefix = format!("_INBOX.{own:012x}.");
-        let desk = Arc::new(ReplyRouter::new(env.clone(), &prefix, REQUESTS + PUBLISHES));
-        let desk = desk_of_client.get_or_init(|| desk).clone();
+        let connection_id = RandomState::new().hash_one(client.server_info().client_id) >> 16;
+        let prefix = format!("_INBOX.{connection_id:012x}.");
+        let router = Arc::new(ReplyRouter::new(env.clone(), &prefix, API_REQUESTS_MAX + PUBLISHES_MAX));
+        let router = shared_router.get_or_init(|| router).clone();
         // The connection may have come up before the router could receive the event.
         if client.connection_state() == State::Connected {
-            desk.first_connected();
+            router.first_connected();
         }
         let replies = client.subscribe(format!("{prefix}>")).await.map_err(|error| ConnectError::Unreachable {
             urls: urls.join(","),
             within: options.connect_within,
             reason: error.to_string(),
         })?;
-        let reader = desk.clone();
-        let wheel = desk.clone();
-        let mover = ConnectionMover { env: env.clone(), client: client.clone(), desk: desk.clone(), options: plain };
+        let reply_reader = router.clone();
+        let timer_runner = router.clone();
+        let mover = ConnectionMover {
+            env: env.clone(),
+            client: client.clone(),
+            router: router.clone(),
+            options: without_callbacks,
+        };
         let flow = FlowControl::new(env.clone());
         Ok(Jetstream(Arc::new(JetstreamInner {
             _roamer: roaming
@@ -224,15 +236,15 @@ impl Jetstream {
             clocks: MemberClocks::default(),
             env,
             client,
-            desk,
+            router,
             resend_limit: Mutex::default(),
             request_timeout: options.request_timeout,
-            marks: Mutex::default(),
+            watermarks: Mutex::default(),
             restarts: AtomicU64::new(0),
             lost: Mutex::default(),
             _in_use: in_use,
-            _replies: tasks::spawn(async move { reader.take_replies(replies).await }),
-            _wheel: tasks::spawn(async move { wheel.turn_wheel().await }),
+            _replies: tasks::spawn(async move { reply_reader.route_replies(replies).await }),
+            _timers: tasks::spawn(async move { timer_runner.run_timers().await }),
             _mover: tasks::spawn(mover.run()),
         })))
     }
@@ -249,12 +261,12 @@ impl Jetstream {
 
     /// The connection's state as it changes.
     pub fn link(&self) -> watch::Receiver<LinkState> {
-        self.0.desk.link.subscribe()
+        self.0.router.link.subscribe()
     }
 
     /// How often the connection was lost. The count rises before the pending requests end.
     pub(crate) fn losses(&self) -> u64 {
-        self.0.desk.counters.disconnects.load(Ordering::Relaxed)
+        self.0.router.counters.disconnects.load(Ordering::Relaxed)
     }
 
     /// Returns a future that closes the connection for all its handles. The future itself does not keep the connection open.
@@ -272,7 +284,7 @@ impl Jetstream {
 
     /// The counters of this connection.
     pub fn stats(&self) -> ConnectionStats {
-        self.0.desk.counters.snapshot(self.0.desk.waiting())
+        self.0.router.counters.snapshot(self.0.router.pending_count())
     }
 
     /// The requests and bytes of this connection by bucket and kind, in no order.
@@ -319,15 +331,15 @@ impl Jetstream {
 
     /// The buckets that have refused a write within this time, each with the server's words.
     pub(crate) fn refused_writes(&self, within: Duration) -> Vec<(String, String)> {
-        self.0.desk.refusals.recent(self.0.env.now(), within)
+        self.0.router.refusals.recent(self.0.env.now(), within)
     }
 
     pub(super) fn domain_api(&self) -> Option<&str> {
         self.0.domain_api.as_deref()
     }
 
-    pub(super) fn desk(&self) -> &ReplyRouter {
-        &self.0.desk
+    pub(super) fn router(&self) -> &ReplyRouter {
+        &self.0.router
     }
 
     pub(super) fn flow(&self) -> &FlowControl {
@@ -340,7 +352,7 @@ impl Jetstream {
     }
 
     /// The time of a try whose late reply is dropped. It grows up to threefold while requests are slow or time out.
-    pub(crate) fn try_within(&self, usual: Duration) -> Duration {
+    pub(crate) fn try_timeout(&self, usual: Duration) -> Duration {
         let usual = self.distance().allow(usual, 1);
         usual + usual * self.0.flow.level() / 2
     }
@@ -352,59 +364,9 @@ impl Jetstream {
 
     /// Records a usable reply to a repeatable request that was last sent at `sent`.
     pub(super) fn record_reply(&self, stream: &str, sent: Instant) {
-        self.0
-            .resend_limit
-            .lock()
-            .record_reply(stream, self.0.env.now().since(sent).saturating_sub(self.distance().transit()));
-    }
-
-    /// The highest known sequence of `stream`.
-    pub(crate) fn mark(&self, stream: &str) -> StreamWatermark {
-        self.0.marks.lock().get(stream).copied().unwrap_or_default()
-    }
-
-    /// Updates what is known about `stream`.
-    pub(super) fn learn(&self, stream: &str, learn: impl FnOnce(&mut StreamWatermark)) {
-        let mut marks = self.0.marks.lock();
-        match marks.get_mut(stream) {
-            Some(mark) => learn(mark),
-            None => learn(marks.entry(stream.into()).or_default()),
-        }
-    }
-
-    /// Records that a stream was reset. A write got the sequence `stored`, although the stream had reached `known` before.
-    /// A quorum confirmed the write, so the stream was restored from an older copy, or lost its memory.
-    pub(crate) fn went_back(&self, stream: &str, known: u64, stored: u64) {
-        let mut marks = self.0.marks.lock();
-        if marks.get(stream).is_some_and(|mark| mark.seq() < known) {
-            // Another write has recorded the reset.
-            return;
-        }
-        let mut mark = StreamWatermark::default();
-        mark.raise(stored);
-        marks.insert(stream.into(), mark);
-        drop(marks);
-        let mut lost = self.0.lost.lock();
-        let range = lost.entry(stream.into()).or_insert(stored..known);
-        *range = range.start.min(stored)..range.end.max(known + 1);
-        drop(lost);
-        self.0.restarts.fetch_add(1, Ordering::Release);
-        tracing::error!(stream, known, stored, "coordination_stream_went_back");
-    }
-
-    /// Whether the stream may have lost this revision in a reset.
-    pub(crate) fn may_be_lost(&self, stream: &str, revision: u64) -> bool {
-        self.restarts() > 0 && self.0.lost.lock().get(stream).is_some_and(|lost| lost.contains(&revision))
-    }
-
-    /// How many streams were reset during this connection.
-    pub(crate) fn restarts(&self) -> u64 {
-        self.0.restarts.load(Ordering::Acquire)
-    }
-
-    /// Removes what is known about a deleted stream.
-    pub(super) fn forget(&self, stream: &str) {
-        self.0.marks.lock().remove(stream);
+        let mut limit = self.0.resend_limit.lock();
+        let time_at_broker = self.0.env.now().since(sent).saturating_sub(self.distance().transit());
+        limit.record_reply(stream, time_at_broker);
     }
 }
 
@@ -412,12 +374,12 @@ impl Jetstream {
 fn dial_delays(
     env: Env,
     addresses: usize,
-    desk: Arc<OnceLock<Arc<ReplyRouter>>>,
+    router: Arc<OnceLock<Arc<ReplyRouter>>>,
     is_dropped: impl Fn() -> bool,
 ) -> impl Fn(usize) -> Duration {
     let first_dials = AtomicUsize::new(0);
     move |_attempts| {
-        let is_new = desk.get().is_none();
+        let is_new = router.get().is_none();
         if is_new && first_dials.fetch_add(1, Ordering::Relaxed) < addresses {
             return Duration::ZERO;
         }
@@ -426,8 +388,8 @@ fn dial_delays(
             return Duration::MAX;
         }
         // During a move, requests wait for the connection.
-        let is_move = desk.get().is_some_and(|desk| desk.moves.holds(HeldRequests::Requests));
-        env.jitter(if is_move { MOVE_SPREAD } else { SPREAD })
+        let is_move = router.get().is_some_and(|router| router.moves.holds(HeldRequests::Requests));
+        env.jitter(if is_move { MOVE_SPREAD } else { RECONNECT_SPREAD })
     }
 }
 
@@ -460,7 +422,7 @@ async fn first_connection(
         // A refused connection fails within microseconds. Wait, so that the loop does not spin.
         failures += 1;
         if failures >= addresses.len() {
-            env.sleep(env.jitter(RETRY)).await;
+            env.sleep(env.jitter(FIRST_CONNECT_RETRY_MAX)).await;
         }
     }
     Err(ConnectError::Unreachable { urls, within, reason })
@@ -485,30 +447,31 @@ fn is_refusal(error: &async_nats::ConnectError) -> bool {
         )
 }
 
-fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
-    let Some(desk) = desk else { return };
+/// Logs an event of the client, and passes it to the router. Before the first connection, there is no router.
+fn handle_event(router: Option<&ReplyRouter>, client: &str, event: &Event) {
+    let Some(router) = router else { return };
     match event {
         Event::Connected => {
             // The caller logs the first connection. Log only reconnects here.
-            if desk.link.borrow().losses > 0 {
+            if router.link.borrow().losses > 0 {
                 tracing::info!(client, "broker_reconnected");
             }
-            desk.connected();
+            router.connected();
         }
         Event::Disconnected => {
-            if !desk.moves.holds(HeldRequests::Requests) {
+            if !router.moves.holds(HeldRequests::Requests) {
                 tracing::warn!(client, "broker_disconnected");
             }
-            desk.lost();
+            router.lost();
         }
         // Reconnects have no limit, so only this process closes a connection.
         Event::Closed => {
             tracing::debug!("broker_connection_closed");
-            desk.lost();
+            router.lost();
         }
         Event::LameDuckMode => {
             tracing::info!(%event, "broker_leaving");
-            desk.moves.warn(desk.link.borrow().losses);
+            router.moves.warn(router.link.borrow().losses);
         }
         Event::Draining => tracing::info!(%event, "broker_leaving"),
         // The client reports each attempt to reconnect. `broker_disconnected` has announced the outage.
@@ -518,7 +481,7 @@ fn hear(desk: Option<&ReplyRouter>, client: &str, event: &Event) {
         Event::SlowConsumer(_) | Event::ServerError(_) | Event::ClientError(_) => {
             // A full subscription drops messages, and the client reports each. The gap in the numbering shows it to the reader.
             let trouble = if matches!(event, Event::SlowConsumer(_)) { String::new() } else { event.to_string() };
-            if desk.logs_trouble(trouble) {
+            if router.should_log_trouble(trouble) {
                 tracing::warn!(%event, "broker_connection_trouble");
             }
         }
@@ -539,13 +502,13 @@ mod tests {
     #[tokio::test]
     async fn only_the_first_dial_of_each_address_has_no_delay() {
         let env = Env::seeded(1);
-        let is_spread = |delay: &Duration| !delay.is_zero() && *delay <= SPREAD;
+        let is_spread = |delay: &Duration| !delay.is_zero() && *delay <= RECONNECT_SPREAD;
         // The library counts its attempts from 1 again after each connection, so that number says nothing.
         let delays = [1; 10].map(dial_delays(env.clone(), 3, Arc::default(), || false));
         assert_eq!(delays[..3], [Duration::ZERO; 3]);
         assert!(delays[3..].iter().all(is_spread), "{delays:?}");
 
-        let connected = OnceLock::from(Arc::new(ReplyRouter::new(env.clone(), "_INBOX.a.", REQUESTS)));
+        let connected = OnceLock::from(Arc::new(ReplyRouter::new(env.clone(), "_INBOX.a.", API_REQUESTS_MAX)));
         let delays = [1; 10].map(dial_delays(env, 3, Arc::new(connected), || false));
         assert!(delays.iter().all(is_spread), "{delays:?}");
     }

@@ -13,17 +13,17 @@ use coordproto::jetstream::verdict;
 
 use super::connection::Jetstream;
 use super::counters::RequestKind;
-use super::deliveries::{ConsumerDelivery, ConsumerSubscription, ORPHAN};
+use super::deliveries::{ConsumerDelivery, ConsumerSubscription, ORPHAN_LIFETIME};
 use super::request::{OutgoingRequest, status};
 use crate::env::Instant;
 
 /// After this silence, a scan has lost its consumer.
-const SILENCE: Duration = Duration::from_secs(3 * PASS_HEARTBEAT.as_secs());
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3 * PASS_HEARTBEAT.as_secs());
 /// How long the creation of one consumer may take. Then another is created, because the broker may have placed the first on
 /// a member that just died.
-pub(super) const OPENING: Duration = Duration::from_millis(1500);
+pub(super) const CONSUMER_CREATE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// A stalled consumer puts a subject in this header. A reply there lets it continue.
-const STALLED: &str = "Nats-Consumer-Stalled";
+const STALLED_HEADER: &str = "Nats-Consumer-Stalled";
 
 impl Jetstream {
     /// Creates a consumer. Returns how many messages it had to deliver then. An existing consumer with the same
@@ -35,7 +35,7 @@ impl Jetstream {
     pub async fn create_consumer(&self, stream: &str, config: &ConsumerConfig, by: Instant) -> Result<u64, Unknown> {
         const OP: &str = "create consumer";
         let filter = (!config.filter_subject.is_empty()).then_some(&*config.filter_subject);
-        let call = OutgoingRequest {
+        let request = OutgoingRequest {
             kind: RequestKind::ConsumerCreate,
             op: OP,
             resource: stream,
@@ -46,7 +46,7 @@ impl Jetstream {
             payload: requests::consumer_create(stream, config).into(),
             by,
         };
-        self.exchange(call, |message| verdict::create_consumer(status(message), &message.payload)).await
+        self.send_request(request, |message| verdict::create_consumer(status(message), &message.payload)).await
     }
 
     /// Deletes a consumer. Repeats the request until the deadline. Returns whether the consumer existed at the answered
@@ -56,7 +56,7 @@ impl Jetstream {
     /// Unknown if there is no reply from a leader.
     pub async fn delete_consumer(&self, stream: &str, consumer: &str, by: Instant) -> Result<bool, Unknown> {
         const OP: &str = "delete consumer";
-        let call = OutgoingRequest {
+        let request = OutgoingRequest {
             kind: RequestKind::ConsumerDelete,
             op: OP,
             resource: stream,
@@ -65,7 +65,7 @@ impl Jetstream {
             payload: Bytes::new(),
             by,
         };
-        self.exchange(call, |message| verdict::delete_consumer(status(message), &message.payload)).await
+        self.send_request(request, |message| verdict::delete_consumer(status(message), &message.payload)).await
     }
 
     /// Starts a scan of the last record of every subject that matches `filter`. Later writes follow. If a consumer is not
@@ -109,7 +109,8 @@ impl Jetstream {
         by: Instant,
     ) -> Result<ConsumerScan, Unknown> {
         loop {
-            let attempt_by = by.min(self.env().now() + self.distance().allow(OPENING, 4) + counting_time);
+            let attempt_by =
+                by.min(self.env().now() + self.distance().allow(CONSUMER_CREATE_TIMEOUT, 4) + counting_time);
             match self.try_start_scan(stream, filter, adapt, attempt_by).await {
                 Err(unknown)
                     if matches!(unknown.cause, Cause::Timeout | Cause::Leaderless) && self.env().now() < by => {}
@@ -127,7 +128,7 @@ impl Jetstream {
     ) -> Result<ConsumerScan, Unknown> {
         let deliveries = ConsumerSubscription::subscribe(self, "pass", stream, filter, by).await?;
         let name = deliveries.consumer().to_owned();
-        let config = adapt(ConsumerConfig::pass(name, deliveries.inbox().to_owned(), filter, ORPHAN));
+        let config = adapt(ConsumerConfig::pass(name, deliveries.inbox().to_owned(), filter, ORPHAN_LIFETIME));
         let to_deliver = self.create_consumer(stream, &config, by).await?;
         Ok(ConsumerScan { deliveries, to_deliver })
     }
@@ -165,10 +166,10 @@ impl ConsumerScan {
     /// The scan can continue only after a deadline.
     pub async fn next(&mut self, by: Instant) -> Result<ConsumerDelivery, Unknown> {
         loop {
-            let message = self.deliveries.message(SILENCE, by).await?;
+            let message = self.deliveries.message(HEARTBEAT_TIMEOUT, by).await?;
             match status(&message) {
                 None => return self.deliveries.take(message),
-                Some(100) => self.sign_of_life(&message).await?,
+                Some(100) => self.handle_control_message(&message).await?,
                 Some(code) => return Err(self.deliveries.unknown(Cause::Unavailable { code, err_code: 0 })),
             }
         }
@@ -182,18 +183,27 @@ impl ConsumerScan {
         self.deliveries.end(by).await
     }
 
-    /// Answers flow control. All earlier messages were processed by now.
-    async fn sign_of_life(&self, message: &Message) -> Result<(), Unknown> {
+    /// Handles a message with status 100: a request of the consumer's flow control, or a heartbeat.
+    async fn handle_control_message(&self, message: &Message) -> Result<(), Unknown> {
         let headers = message.headers.as_ref();
-        let asks = message.reply.clone().or_else(|| {
-            let stalled = headers?.get(STALLED)?.as_str();
-            Some(Subject::from(stalled))
-        });
-        if let Some(asks) = asks {
-            let sent = self.deliveries.jetstream().client().publish(asks, Bytes::new()).await;
+        let resume_subject = match &message.reply {
+            Some(reply) => Some(reply.clone()),
+            None => {
+                headers.and_then(|headers| headers.get(STALLED_HEADER)).map(|subject| Subject::from(subject.as_str()))
+            }
+        };
+        // All earlier messages were processed by now, so the consumer may continue.
+        if let Some(subject) = resume_subject {
+            let sent = self.deliveries.jetstream().client().publish(subject, Bytes::new()).await;
             return sent.map_err(|_| self.deliveries.unknown(Cause::Disconnected));
         }
-        let last = headers.and_then(|headers| headers.get(NATS_LAST_CONSUMER)?.as_str().parse::<u64>().ok());
-        if last.is_some_and(|last| last > self.deliveries.delivered) { Err(self.deliveries.gap()) } else { Ok(()) }
+        // A lost last delivery leaves no gap in the numbering, so only the heartbeat shows it.
+        if let Some(last_sent) = headers.and_then(|headers| headers.get(NATS_LAST_CONSUMER))
+            && let Ok(last_sent) = last_sent.as_str().parse::<u64>()
+            && last_sent > self.deliveries.delivered
+        {
+            return Err(self.deliveries.gap());
+        }
+        Ok(())
     }
 }

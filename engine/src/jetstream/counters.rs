@@ -86,8 +86,8 @@ impl ConnectionCounters {
     }
 }
 
-pub(super) fn add(counter: &AtomicU64, by: usize) {
-    counter.fetch_add(by as u64, Relaxed);
+pub(super) fn add(counter: &AtomicU64, amount: usize) {
+    counter.fetch_add(amount as u64, Relaxed);
 }
 
 /// The counters at one moment.

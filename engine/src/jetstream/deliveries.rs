@@ -24,11 +24,11 @@ use crate::env::Instant;
 use crate::meter::CostMeter;
 
 /// How long the broker keeps a consumer without a subscriber.
-pub(super) const ORPHAN: Duration = Duration::from_secs(5);
+pub(super) const ORPHAN_LIFETIME: Duration = Duration::from_secs(5);
 
 /// How long the background deletion of a consumer may take. During an election no member can delete it, and each pending
 /// request takes a permit from others.
-const DELETE_WITHIN: Duration = Duration::from_secs(1);
+const BACKGROUND_DELETE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A record that a consumer delivered.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,13 +52,14 @@ pub(super) struct ConsumerSubscription {
     inbox: String,
     subscriber: Subscriber,
     link: watch::Receiver<LinkState>,
+    /// How often the connection had been lost at the subscription.
     losses: u64,
     /// The time of the last message.
-    pub(super) heard: Instant,
+    pub(super) last_message_at: Instant,
     /// The sequence number of the last delivery.
     pub(super) delivered: u64,
     pub(super) tally: Arc<TrafficCounters>,
-    ended: bool,
+    is_deleted: bool,
     _open: OpenScan,
 }
 
@@ -86,10 +87,10 @@ impl ConsumerSubscription {
             subscriber,
             link,
             losses,
-            heard: jetstream.env().now(),
+            last_message_at: jetstream.env().now(),
             delivered: 0,
             tally: jetstream.tally(bucket_of(stream)),
-            ended: false,
+            is_deleted: false,
             _open: open,
         })
     }
@@ -116,16 +117,16 @@ impl ConsumerSubscription {
     /// # Errors
     /// Unknown at the deadline, after a silence of `silence`, or when the connection was lost.
     pub(super) async fn message(&mut self, silence: Duration, by: Instant) -> Result<Message, Unknown> {
-        let silent = self.heard + silence;
-        let heard = tokio::select! {
+        let silent_at = self.last_message_at + silence;
+        let received = tokio::select! {
             biased;
             message = self.subscriber.next() => message.ok_or(Cause::Disconnected),
             _ = self.link.wait_for(|link| link.losses != self.losses) => Err(Cause::Disconnected),
-            () = self.jetstream.env().sleep_until(by.min(silent)) => Err(Cause::Timeout),
+            () = self.jetstream.env().sleep_until(by.min(silent_at)) => Err(Cause::Timeout),
         };
-        let message = heard.map_err(|cause| self.unknown(cause))?;
-        self.heard = self.jetstream.env().now();
-        add(&self.jetstream.desk().counters.bytes_in, message.length);
+        let message = received.map_err(|cause| self.unknown(cause))?;
+        self.last_message_at = self.jetstream.env().now();
+        add(&self.jetstream.router().counters.bytes_in, message.length);
         self.tally.received(RequestKind::ConsumerNext, message.length);
         CostMeter::delivered(message.length);
         Ok(message)
@@ -135,7 +136,7 @@ impl ConsumerSubscription {
     ///
     /// # Errors
     /// Unknown if the connection was lost since the subscription.
-    pub(super) fn not_lost(&self) -> Result<(), Unknown> {
+    pub(super) fn check_connection_kept(&self) -> Result<(), Unknown> {
         if self.link.borrow().losses == self.losses { Ok(()) } else { Err(self.unknown(Cause::Disconnected)) }
     }
 
@@ -145,21 +146,23 @@ impl ConsumerSubscription {
     /// Unknown if the message is not a delivery, or not the next one.
     pub(super) fn take(&mut self, message: Message) -> Result<ConsumerDelivery, Unknown> {
         let reply = message.reply.as_deref().unwrap_or_default();
-        let at: DeliveryCoordinates = message::coordinates(reply).map_err(|garbage| self.unknown(garbage.into()))?;
-        if at.consumer_seq != self.delivered + 1 {
+        let position: DeliveryCoordinates =
+            message::coordinates(reply).map_err(|garbage| self.unknown(garbage.into()))?;
+        if position.consumer_seq != self.delivered + 1 {
             return Err(self.gap());
         }
-        self.delivered = at.consumer_seq;
-        add(&self.jetstream.desk().counters.deliveries, 1);
-        self.jetstream.learn(&self.stream, |mark| mark.raise_read(at.stream_seq, at.time));
+        self.delivered = position.consumer_seq;
+        add(&self.jetstream.router().counters.deliveries, 1);
+        self.jetstream
+            .update_watermark(&self.stream, |watermark| watermark.raise_read(position.stream_seq, position.time));
         let record = StreamRecord {
             subject: message.subject,
-            revision: at.stream_seq,
-            time: at.time,
+            revision: position.stream_seq,
+            time: position.time,
             value: message.payload,
             marker: message.headers.as_ref().and_then(marker),
         };
-        Ok(ConsumerDelivery { record, pending: at.pending })
+        Ok(ConsumerDelivery { record, pending: position.pending })
     }
 
     /// Deletes the subscription and the consumer.
@@ -171,7 +174,7 @@ impl ConsumerSubscription {
         let _ = self.subscriber.unsubscribe().await;
         self.jetstream.delete_consumer(&self.stream, self.consumer(), by).await?;
         // Set this last. If the deletion fails or is cancelled, the drop repeats it.
-        self.ended = true;
+        self.is_deleted = true;
         Ok(())
     }
 
@@ -186,7 +189,7 @@ impl ConsumerSubscription {
 
 impl Drop for ConsumerSubscription {
     fn drop(&mut self) {
-        if self.ended {
+        if self.is_deleted {
             return;
         }
         // The caller may have been cancelled, so delete the consumer in the background, with one limited request.
@@ -194,7 +197,7 @@ impl Drop for ConsumerSubscription {
         let stream = self.stream.clone();
         let consumer = self.consumer().to_owned();
         self.jetstream.env().detach(async move {
-            let by = jetstream.deadline().min(jetstream.env().now() + DELETE_WITHIN);
+            let by = jetstream.deadline().min(jetstream.env().now() + BACKGROUND_DELETE_TIMEOUT);
             if let Err(unknown) = jetstream.delete_consumer(&stream, &consumer, by).await {
                 tracing::debug!(%unknown, "scan_consumer_left_to_its_timeout");
             }

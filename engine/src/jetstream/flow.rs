@@ -17,7 +17,7 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use self::pressure::{ConnectionPressure, FailureSeries, LeaderPressure, STARVED};
+use self::pressure::{ConnectionPressure, FailureSeries, LeaderPressure, STARVED_AFTER};
 use super::counters::{KINDS, RequestKind};
 use super::roaming::STALLED_AFTER;
 use super::traffic::{BucketTraffic, TrafficCounters};
@@ -27,11 +27,11 @@ use crate::priority::Priority;
 
 /// The most API requests for one stream at the same time. All connections of a server share an API queue of 10,000 entries.
 /// The server silently empties the queue when it overflows.
-pub(super) const REQUESTS: usize = 64;
+pub(super) const API_REQUESTS_MAX: usize = 64;
 /// The most writes to one stream at the same time.
-pub(super) const PUBLISHES: usize = 1024;
+pub(super) const PUBLISHES_MAX: usize = 1024;
 /// The most bytes of a lane's requests and their expected replies. A server drops a client with 64 MiB of unread replies.
-const BYTES: usize = 16 << 20;
+const LANE_BYTES_MAX: usize = 16 << 20;
 
 /// Renewals can always have one in this many places of a lane, also beyond its limits.
 const RESERVED_PART: usize = 8;
@@ -61,20 +61,32 @@ impl StreamFlow {
     }
 }
 
-/// A place in a lane's queue.
-type QueueTicket = (Priority, u64);
+/// A place in a lane's queue. Tickets sort by priority, and then by arrival.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueTicket {
+    priority: Priority,
+    number: u64,
+}
 
+struct QueuedRequest {
+    bytes: usize,
+    /// Dropping it wakes the request.
+    _wake: oneshot::Sender<()>,
+}
+
+/// The API requests, or the writes, of one stream: those in flight, and those that wait.
 #[derive(Default)]
 struct PriorityLane {
-    most: usize,
-    /// What is in flight. The requests count by priority.
+    /// The limit of requests in flight while the brokers are fast.
+    concurrency: usize,
+    /// The requests in flight, by priority.
     requests: [usize; PRIORITIES.len()],
+    /// The bytes of those requests and of their expected replies.
     bytes: usize,
     /// The mean size of the last replies of each kind.
     reply_bytes: [usize; KINDS.len()],
-    tickets: u64,
-    /// The waiting requests with their bytes. Dropping the sender wakes one.
-    queue: BTreeMap<QueueTicket, (usize, oneshot::Sender<()>)>,
+    last_ticket: u64,
+    queue: BTreeMap<QueueTicket, QueuedRequest>,
 }
 
 impl PriorityLane {
@@ -89,9 +101,10 @@ impl PriorityLane {
             Priority::Listing => level * 3,
         };
         let requests: usize = self.requests.iter().sum();
-        let has_room = requests < self.most >> halvings && self.bytes + bytes <= BYTES >> halvings;
+        let has_room = requests < (self.concurrency >> halvings) && self.bytes + bytes <= (LANE_BYTES_MAX >> halvings);
         // A blocked program keeps the places of its requests, although they have their replies.
-        let is_reserved = priority == Priority::Renewal && self.requests[priority as usize] < self.most / RESERVED_PART;
+        let is_reserved =
+            priority == Priority::Renewal && self.requests[priority as usize] < self.concurrency / RESERVED_PART;
         let fits = requests == 0 || has_room || is_reserved;
         if fits {
             self.requests[priority as usize] += 1;
@@ -100,9 +113,12 @@ impl PriorityLane {
         fits
     }
 
+    /// Admits queued requests in their order. A priority with nothing in flight may overtake, so that it does not starve.
     fn admit_waiting(&mut self, level: u32) {
         for priority in PRIORITIES {
-            while let Some((&ticket, &(bytes, _))) = self.queue.range((priority, 0)..=(priority, u64::MAX)).next()
+            let first = QueueTicket { priority, number: 0 };
+            let last = QueueTicket { priority, number: u64::MAX };
+            while let Some((&ticket, &QueuedRequest { bytes, .. })) = self.queue.range(first..=last).next()
                 && (self.is_first(ticket) || self.requests[priority as usize] == 0)
                 && self.admit(priority, bytes, level)
             {
@@ -122,7 +138,7 @@ impl FlowControl {
         FlowControl {
             env,
             streams: Mutex::default(),
-            pressure: ConnectionPressure::at(distance.clone()).into(),
+            pressure: ConnectionPressure::new(distance.clone()).into(),
             distance,
             stalled: Arc::default(),
         }
@@ -133,8 +149,9 @@ impl FlowControl {
         if let Some(stream) = streams.get(name) {
             return stream.clone();
         }
-        let [requests, publishes] =
-            [REQUESTS, PUBLISHES].map(|most| Mutex::new(PriorityLane { most, ..PriorityLane::default() }));
+        let lane = |concurrency| Mutex::new(PriorityLane { concurrency, ..PriorityLane::default() });
+        let requests = lane(API_REQUESTS_MAX);
+        let publishes = lane(PUBLISHES_MAX);
         let stream = Arc::new(StreamFlow { tally: Arc::default(), requests, publishes, leader: Mutex::default() });
         streams.insert(name.into(), stream.clone());
         stream
@@ -150,36 +167,40 @@ impl FlowControl {
     ) -> Result<FlowPermit<'_>, Cause> {
         let stream = self.stream(stream);
         let priority = Priority::current();
-        let asked = self.env.now();
-        let level = self.pressure.lock().level(asked);
-        let (bytes, ticket, admitted) = {
+        let requested_at = self.env.now();
+        let level = self.pressure.lock().level(requested_at);
+        let (bytes, ticket, admission) = {
             let mut lane = stream.lane(kind).lock();
-            lane.tickets += 1;
+            lane.last_ticket += 1;
             let bytes = bytes + lane.reply_bytes[kind as usize];
-            let ticket = (priority, lane.tickets);
-            let admitted = (!(lane.is_first(ticket) && lane.admit(priority, bytes, level))).then(|| {
-                let (admit, admitted) = oneshot::channel();
-                lane.queue.insert(ticket, (bytes, admit));
+            let ticket = QueueTicket { priority, number: lane.last_ticket };
+            let admission = if lane.is_first(ticket) && lane.admit(priority, bytes, level) {
+                None
+            } else {
+                let (wake, admission) = oneshot::channel();
+                lane.queue.insert(ticket, QueuedRequest { bytes, _wake: wake });
                 // The limits may have risen since the last reply.
                 lane.admit_waiting(level);
-                admitted
-            });
-            (bytes, ticket, admitted)
+                Some(admission)
+            };
+            (bytes, ticket, admission)
         };
-        let mut permit = FlowPermit { flow: self, stream, kind, ticket, bytes, received: 0, asked, granted: asked };
-        if let Some(admitted) = admitted {
-            let waited = Box::pin(self.env.within(by, admitted)).await;
-            permit.granted = self.env.now();
+        // The permit exists before the wait, so that its drop leaves the queue after a timeout or a cancellation.
+        let mut permit =
+            FlowPermit { flow: self, stream, kind, ticket, bytes, received: 0, requested_at, granted_at: requested_at };
+        if let Some(admission) = admission {
+            let waited = Box::pin(self.env.within(by, admission)).await;
+            permit.granted_at = self.env.now();
             // A write that is sent at its deadline would only be in doubt.
-            if waited.is_err() || permit.granted >= by {
+            if waited.is_err() || permit.granted_at >= by {
                 return Err(Cause::Timeout);
             }
         }
         if kind == RequestKind::Publish {
             // A renewal may wait for its reply until its lease ends. The next failure would then come too late.
             let mut leader = permit.stream.leader.lock();
-            let failures = leader.failures(true);
-            if let Some(lasted) = failures.note_retry(permit.granted) {
+            let failures = &mut leader.failed_writes;
+            if let Some(lasted) = failures.note_retry(permit.granted_at) {
                 self.signal_if_stalled(failures, lasted);
             }
         }
@@ -191,7 +212,7 @@ impl FlowControl {
         let now = self.env.now();
         let stream = self.stream(stream);
         let mut leader = stream.leader.lock();
-        let failures = leader.failures(true);
+        let failures = &mut leader.failed_writes;
         match put {
             PublishVerdict::Stored { .. } => failures.end(now),
             // A leader without a quorum refuses each repeat of a write that it cannot commit.
@@ -219,7 +240,7 @@ impl FlowControl {
         self.distance.allow(usual, 1) * (1 << self.pressure.lock().patience(self.env.now()))
     }
 
-    /// How often the limits of [`Priority::Work`] are halved now.
+    /// How many times the limits of [`Priority::Work`] are halved now.
     pub(super) fn level(&self) -> u32 {
         self.pressure.lock().level(self.env.now())
     }
@@ -247,8 +268,8 @@ pub(super) struct FlowPermit<'a> {
     ticket: QueueTicket,
     bytes: usize,
     received: usize,
-    asked: Instant,
-    granted: Instant,
+    requested_at: Instant,
+    granted_at: Instant,
 }
 
 impl FlowPermit<'_> {
@@ -281,19 +302,23 @@ impl FlowPermit<'_> {
     pub(super) fn answered(&self) {
         if self.is_quick() {
             // The other priorities queue behind their own bursts.
-            let queued = if self.ticket.0 == Priority::Work { self.granted.since(self.asked) } else { Duration::ZERO };
+            let queued = if self.ticket.priority == Priority::Work {
+                self.granted_at.since(self.requested_at)
+            } else {
+                Duration::ZERO
+            };
             let now = self.flow.env.now();
             let mut leader = self.stream.leader.lock();
             leader.note_reply(now);
-            if self.ticket.0 == Priority::Work {
-                leader.reply_to_work(now.since(self.asked), now);
+            if self.ticket.priority == Priority::Work {
+                leader.note_reply_to_work(now.since(self.requested_at), now);
             }
             drop(leader);
-            let took = now.since(self.granted);
+            let took = now.since(self.granted_at);
             let mut pressure = self.flow.pressure.lock();
-            pressure.reply(queued, took, now);
+            pressure.note_reply(queued, took, now);
             if self.is_info() {
-                pressure.info(took, now);
+                pressure.note_info(took, now);
             }
         }
     }
@@ -308,21 +333,24 @@ impl FlowPermit<'_> {
         let any_reply_at = self.flow.pressure.lock().replied_at;
         let is_write = self.kind == RequestKind::Publish;
         // Busy brokers let reads of one stream starve, while they answer other requests.
-        if !is_write && any_reply_at > Some(self.granted) {
+        if !is_write && any_reply_at > Some(self.granted_at) {
             return;
         }
-        self.flow.note_failure(self.stream.leader.lock().failures(is_write), self.granted, any_reply_at);
+        let mut leader = self.stream.leader.lock();
+        let failures = if is_write { &mut leader.failed_writes } else { &mut leader.failed_reads };
+        self.flow.note_failure(failures, self.granted_at, any_reply_at);
     }
 
+    /// Notes that the request reached its deadline without any reply.
     pub(super) fn timed_out(&self) {
         if self.is_quick() {
             let now = self.flow.env.now();
-            let has_leader = self.stream.leader.lock().answered_at > Some(self.granted);
-            let took = now.since(self.granted);
+            let has_leader = self.stream.leader.lock().answered_at > Some(self.granted_at);
+            let took = now.since(self.granted_at);
             let mut pressure = self.flow.pressure.lock();
-            pressure.timeout(took, now);
-            if self.is_info() && has_leader && took >= STARVED {
-                pressure.info(took, now);
+            pressure.note_timeout(took, now);
+            if self.is_info() && has_leader && took >= STARVED_AFTER {
+                pressure.note_info(took, now);
             }
         }
     }
@@ -331,8 +359,9 @@ impl FlowPermit<'_> {
 impl Drop for FlowPermit<'_> {
     fn drop(&mut self) {
         let mut lane = self.stream.lane(self.kind).lock();
-        if lane.queue.remove(&self.ticket).is_none() {
-            lane.requests[self.ticket.0 as usize] -= 1;
+        let was_in_flight = lane.queue.remove(&self.ticket).is_none();
+        if was_in_flight {
+            lane.requests[self.ticket.priority as usize] -= 1;
             lane.bytes -= self.bytes;
         }
         if self.received > 0 {

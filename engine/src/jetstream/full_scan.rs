@@ -19,9 +19,9 @@ use coordproto::listing::goes_on;
 
 use super::batch_get::StreamRecord;
 use super::connection::Jetstream;
-use super::consumer::OPENING;
+use super::consumer::CONSUMER_CREATE_TIMEOUT;
 use super::counters::{RequestKind, add};
-use super::deliveries::{ConsumerSubscription, ORPHAN};
+use super::deliveries::{ConsumerSubscription, ORPHAN_LIFETIME};
 use super::request::{bucket_of, status, wire_len};
 use crate::env::Instant;
 use crate::meter::{CostMeter, MeteredRequest};
@@ -29,11 +29,11 @@ use crate::meter::{CostMeter, MeteredRequest};
 const OP: &str = "drain";
 
 /// After this silence, the full scan fails: the member with the consumer is frozen or dead.
-const SILENCE: Duration = Duration::from_secs(1);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first wait for a new consumer that takes no requests yet. The wait doubles each time.
-const EARLY: Duration = Duration::from_millis(1);
+const FIRST_PULL_RETRY_WAIT: Duration = Duration::from_millis(1);
 /// The header with the unused bytes of a request that ended.
-const PENDING: &str = "Nats-Pending-Bytes";
+const PENDING_BYTES_HEADER: &str = "Nats-Pending-Bytes";
 
 impl Jetstream {
     /// Passes the last record of every subject that matches `filter` to `take`, by revision, from one replica. Includes
@@ -52,48 +52,52 @@ impl Jetstream {
         self.drain_while(stream, filter, by, goes_on, take).await
     }
 
-    /// As [`Jetstream::drain`], with another limit for the delivered and the counted records. After an error, the records so far
-    /// are the replica's first ones, with none left out.
+    /// As [`Jetstream::drain`], but `check_progress` decides from the delivered and the counted records whether to go on.
+    /// After an error, the records so far are the replica's first ones, with none left out.
     pub(crate) async fn drain_while(
         &self,
         stream: &str,
         filter: &str,
         by: Instant,
-        goes_on: impl Fn(u64, u64) -> Result<(), Cause>,
+        check_progress: impl Fn(u64, u64) -> Result<(), Cause>,
         mut take: impl FnMut(StreamRecord),
     ) -> Result<FullScan, Unknown> {
         let mut deliveries = ConsumerSubscription::subscribe(self, OP, stream, filter, by).await?;
-        let config = ConsumerConfig::drain(deliveries.consumer().to_owned(), filter, ORPHAN);
-        let counted = self.create_consumer(stream, &config, by.min(self.env().now() + OPENING)).await?;
-        goes_on(0, counted).map_err(|cause| deliveries.unknown(cause))?;
+        let config = ConsumerConfig::drain(deliveries.consumer().to_owned(), filter, ORPHAN_LIFETIME);
+        let counted = self.create_consumer(stream, &config, by.min(self.env().now() + CONSUMER_CREATE_TIMEOUT)).await?;
+        check_progress(0, counted).map_err(|cause| deliveries.unknown(cause))?;
         // The pulls follow one another, so they share one permit.
         let permit = self.flow().permit(bucket_of(stream), RequestKind::ConsumerNext, DRAIN_BYTES, by).await;
         let _permit = permit.map_err(|cause| deliveries.unknown(cause))?;
-        deliveries.heard = self.env().now();
+        deliveries.last_message_at = self.env().now();
         let mut last = 0;
-        let mut early = EARLY;
+        let mut retry_wait = FIRST_PULL_RETRY_WAIT;
         // Skip the request if there is nothing to deliver: the server would answer it only after it expires.
-        let mut ended = counted == 0;
-        while !ended {
-            let mut pull = PullRequest::ask(&deliveries, by).await?;
-            let before = deliveries.delivered;
-            ended = loop {
-                let message = deliveries.message(self.try_within(SILENCE), by).await?;
-                pull.got(&message);
+        let mut is_complete = counted == 0;
+        while !is_complete {
+            let mut pull = PullRequest::send(&deliveries, by).await?;
+            let delivered_before = deliveries.delivered;
+            loop {
+                let message = deliveries.message(self.try_timeout(SILENCE_TIMEOUT), by).await?;
+                pull.count_received(&message);
                 if let Some(code) = status(&message) {
-                    let pending = message.headers.as_ref().is_some_and(|headers| headers.get(PENDING).is_some());
-                    match pull_end(code, pending).map_err(|cause| deliveries.unknown(cause))? {
-                        PullEnd::Nothing => break true,
-                        PullEnd::More if deliveries.delivered > before => break false,
+                    let has_unused_bytes =
+                        message.headers.as_ref().is_some_and(|headers| headers.get(PENDING_BYTES_HEADER).is_some());
+                    match pull_end(code, has_unused_bytes).map_err(|cause| deliveries.unknown(cause))? {
+                        PullEnd::Nothing => {
+                            is_complete = true;
+                            break;
+                        }
+                        PullEnd::More if deliveries.delivered > delivered_before => break,
                         PullEnd::More => {
                             return Err(deliveries.unknown(UnreadableReply("a record larger than a pull").into()));
                         }
                         // The consumer is new, and not every member knows it yet.
-                        PullEnd::NoResponders if deliveries.delivered == 0 && self.env().now() + early < by => {
+                        PullEnd::NoResponders if deliveries.delivered == 0 && self.env().now() + retry_wait < by => {
                             drop(pull);
-                            self.env().sleep(early + self.env().jitter(early)).await;
-                            early *= 2;
-                            break false;
+                            self.env().sleep(retry_wait + self.env().jitter(retry_wait)).await;
+                            retry_wait *= 2;
+                            break;
                         }
                         PullEnd::NoResponders => return Err(deliveries.unknown(Cause::NoResponders)),
                     }
@@ -103,16 +107,16 @@ impl Jetstream {
                     return Err(deliveries.unknown(UnreadableReply("records out of their order").into()));
                 }
                 last = record.revision;
-                goes_on(deliveries.delivered, counted).map_err(|cause| deliveries.unknown(cause))?;
+                check_progress(deliveries.delivered, counted).map_err(|cause| deliveries.unknown(cause))?;
                 take(record);
-                if pull.left == 0 {
+                if pull.bytes_left == 0 {
                     // The server sends no end for a request that it filled exactly.
-                    break false;
+                    break;
                 }
-            };
+            }
         }
         // If the last delivery was lost with the connection, it left no gap.
-        deliveries.not_lost()?;
+        deliveries.check_connection_kept()?;
         Ok(FullScan { deliveries, last })
     }
 }
@@ -143,11 +147,11 @@ struct PullRequest {
     /// Counts as pending until the request is answered.
     _meter: MeteredRequest,
     /// The bytes that the reply may still use.
-    left: usize,
+    bytes_left: usize,
 }
 
 impl PullRequest {
-    async fn ask(deliveries: &ConsumerSubscription, by: Instant) -> Result<PullRequest, Unknown> {
+    async fn send(deliveries: &ConsumerSubscription, by: Instant) -> Result<PullRequest, Unknown> {
         let jetstream = deliveries.jetstream();
         if !jetstream.connected() {
             return Err(deliveries.unknown(Cause::Disconnected));
@@ -158,21 +162,21 @@ impl PullRequest {
                 requests::consumer_next_subject(into, deliveries.stream(), deliveries.consumer());
             })?,
             reply: Some(Subject::from(deliveries.inbox())),
-            payload: jetstream.desk().carve(|into| requests::drain(into, expires)),
+            payload: jetstream.router().write_to_block(|into| requests::drain(into, expires)),
             headers: None,
         };
         let bytes = wire_len(&message.subject, None, &message.payload) + deliveries.inbox().len();
         let meter = CostMeter::request();
         jetstream.client().publish_message(message).await.map_err(|_| deliveries.unknown(Cause::Disconnected))?;
-        jetstream.desk().counters.request(RequestKind::ConsumerNext);
-        add(&jetstream.desk().counters.bytes_out, bytes);
+        jetstream.router().counters.request(RequestKind::ConsumerNext);
+        add(&jetstream.router().counters.bytes_out, bytes);
         meter.sent(bytes);
         deliveries.tally.sent(RequestKind::ConsumerNext, bytes);
-        Ok(PullRequest { _meter: meter, left: DRAIN_BYTES })
+        Ok(PullRequest { _meter: meter, bytes_left: DRAIN_BYTES })
     }
 
     /// A message counts with its subject, reply subject and headers.
-    fn got(&mut self, message: &Message) {
-        self.left = self.left.saturating_sub(message.length);
+    fn count_received(&mut self, message: &Message) {
+        self.bytes_left = self.bytes_left.saturating_sub(message.length);
     }
 }

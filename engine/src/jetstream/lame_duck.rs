@@ -20,17 +20,17 @@ use super::reply_router::ReplyRouter;
 use crate::env::{Env, Instant};
 
 /// How long one round holds new work back while it waits for open scans, and again for pending requests.
-const HOLD: Duration = Duration::from_millis(400);
+const HOLD_TIMEOUT: Duration = Duration::from_millis(400);
 /// The longest pause between two rounds, and between two searches for another server.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// After this time, the move ends the scans that are still open.
-const SCANS_WITHIN: Duration = Duration::from_secs(3);
+const OPEN_SCANS_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time, the move ends the requests that are still pending. By default, a server closes its clients after 10 s.
-const REQUESTS_WITHIN: Duration = Duration::from_secs(7);
+const PENDING_REQUESTS_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long new work waits for the reconnect. Later requests fail at once, as after any lost connection.
-const RECONNECT_WITHIN: Duration = Duration::from_secs(3);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a move checks the condition that it waits for.
-const CHECK: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// What a move holds back. Each value includes those before it.
 #[derive(Clone, Copy)]
@@ -47,14 +47,14 @@ pub(super) struct MoveState {
     released: Notify,
     warned: Notify,
     /// How often the connection had been lost at the last warning. After another loss, the warning is void.
-    warned_at: AtomicU64,
+    losses_at_warning: AtomicU64,
     scans: AtomicUsize,
 }
 
 impl MoveState {
     /// The server has announced its stop.
     pub(super) fn warn(&self, losses: u64) {
-        self.warned_at.store(losses, SeqCst);
+        self.losses_at_warning.store(losses, SeqCst);
         self.warned.notify_one();
     }
 
@@ -74,7 +74,7 @@ pub(super) struct OpenScan(Jetstream);
 
 impl Drop for OpenScan {
     fn drop(&mut self) {
-        self.0.desk().moves.scans.fetch_sub(1, SeqCst);
+        self.0.router().moves.scans.fetch_sub(1, SeqCst);
     }
 }
 
@@ -82,7 +82,7 @@ impl Jetstream {
     /// Waits until no move holds such work back. The future is boxed, so that it does not enlarge every request.
     pub(super) fn released(&self, work: HeldRequests, by: Instant) -> impl Future<Output = Result<(), Cause>> {
         Box::pin(async move {
-            let moves = &self.desk().moves;
+            let moves = &self.router().moves;
             loop {
                 let released = moves.released.notified();
                 if !moves.holds(work) {
@@ -95,7 +95,7 @@ impl Jetstream {
 
     /// Whether the connection is up, after a move that is under way. For messages without a reply.
     pub(crate) async fn connected_after_move(&self) -> bool {
-        if self.desk().moves.holds(HeldRequests::Requests)
+        if self.router().moves.holds(HeldRequests::Requests)
             && self.released(HeldRequests::Requests, self.deadline()).await.is_err()
         {
             return false;
@@ -106,9 +106,9 @@ impl Jetstream {
     /// Opens a scan, after a move that is under way.
     pub(super) async fn open_scan(&self, by: Instant) -> Result<OpenScan, Cause> {
         loop {
-            self.desk().moves.scans.fetch_add(1, SeqCst);
+            self.router().moves.scans.fetch_add(1, SeqCst);
             let scan = OpenScan(self.clone());
-            if !self.desk().moves.holds(HeldRequests::Scans) {
+            if !self.router().moves.holds(HeldRequests::Scans) {
                 return Ok(scan);
             }
             drop(scan);
@@ -121,7 +121,7 @@ impl Jetstream {
 pub(super) struct ConnectionMover {
     pub(super) env: Env,
     pub(super) client: Client,
-    pub(super) desk: Arc<ReplyRouter>,
+    pub(super) router: Arc<ReplyRouter>,
     /// The connection's credentials and TLS settings, without its callbacks.
     pub(super) options: ConnectOptions,
 }
@@ -129,9 +129,9 @@ pub(super) struct ConnectionMover {
 impl ConnectionMover {
     pub(super) async fn run(self) {
         loop {
-            self.desk.moves.warned.notified().await;
-            let mut link = self.desk.link.subscribe();
-            let losses = self.desk.moves.warned_at.load(SeqCst);
+            self.router.moves.warned.notified().await;
+            let mut link = self.router.link.subscribe();
+            let losses = self.router.moves.losses_at_warning.load(SeqCst);
             let prepare = async {
                 self.find_another_server().await;
                 self.become_idle().await;
@@ -139,21 +139,21 @@ impl ConnectionMover {
             tokio::select! {
                 biased;
                 _ = link.wait_for(|link| link.losses != losses) => {
-                    self.desk.moves.hold(HeldRequests::Nothing);
+                    self.router.moves.hold(HeldRequests::Nothing);
                     continue;
                 }
                 () = prepare => {}
             }
             let from = self.client.server_info().server_name;
-            let cut = self.desk.waiting();
+            let cut = self.router.pending_count();
             let has_moved = || {
-                let link = *self.desk.link.borrow();
+                let link = *self.router.link.borrow();
                 link.up && link.losses != losses && self.client.connection_state() == State::Connected
             };
-            if self.client.force_reconnect().await.is_ok() && self.until(RECONNECT_WITHIN, has_moved).await {
+            if self.client.force_reconnect().await.is_ok() && self.poll_until(RECONNECT_TIMEOUT, has_moved).await {
                 tracing::info!(from, requests_cut = cut, "broker_moved");
             }
-            self.desk.moves.hold(HeldRequests::Nothing);
+            self.router.moves.hold(HeldRequests::Nothing);
         }
     }
 
@@ -174,14 +174,16 @@ impl ConnectionMover {
     /// Holds new work back until no scan is open and no request is pending. A request that gets no reply would hold all
     /// others back until its deadline, so each round is short.
     async fn become_idle(&self) {
-        let moves = &self.desk.moves;
+        let moves = &self.router.moves;
         let began = self.env.now();
-        let is_past = |limit| self.env.now().since(began) >= limit;
+        let has_taken = |limit| self.env.now().since(began) >= limit;
         loop {
             moves.hold(HeldRequests::Scans);
-            if self.until(HOLD, || moves.scans.load(SeqCst) == 0).await || is_past(SCANS_WITHIN) {
+            if self.poll_until(HOLD_TIMEOUT, || moves.scans.load(SeqCst) == 0).await || has_taken(OPEN_SCANS_TIMEOUT) {
                 moves.hold(HeldRequests::Requests);
-                if self.until(HOLD, || self.desk.waiting() == 0).await || is_past(REQUESTS_WITHIN) {
+                if self.poll_until(HOLD_TIMEOUT, || self.router.pending_count() == 0).await
+                    || has_taken(PENDING_REQUESTS_TIMEOUT)
+                {
                     return;
                 }
             }
@@ -191,17 +193,17 @@ impl ConnectionMover {
     }
 
     async fn pause(&self) {
-        self.env.sleep(PAUSE / 2 + self.env.jitter(PAUSE / 2)).await;
+        self.env.sleep(PAUSE_MAX / 2 + self.env.jitter(PAUSE_MAX / 2)).await;
     }
 
     /// Whether the condition came true in time.
-    async fn until(&self, within: Duration, holds: impl Fn() -> bool) -> bool {
+    async fn poll_until(&self, within: Duration, condition: impl Fn() -> bool) -> bool {
         let by = self.env.now() + within;
-        while !holds() {
+        while !condition() {
             if self.env.now() >= by {
                 return false;
             }
-            self.env.sleep(CHECK).await;
+            self.env.sleep(POLL_INTERVAL).await;
         }
         true
     }

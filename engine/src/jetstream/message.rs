@@ -41,7 +41,7 @@ impl Jetstream {
     /// # Errors
     /// [`Cause::NoResponders`] if no process serves the subject; otherwise unknown.
     pub async fn ask(&self, subject: &str, payload: Bytes, by: Instant) -> Result<Bytes, Unknown> {
-        let call = OutgoingRequest {
+        let request = OutgoingRequest {
             kind: RequestKind::Message,
             op: "ask",
             resource: subject,
@@ -50,7 +50,7 @@ impl Jetstream {
             payload,
             by,
         };
-        self.exchange(call, |message| {
+        self.send_request(request, |message| {
             ReplyVerdict::Final(match status(message) {
                 Some(503) => Err(InconclusiveReply { cause: Cause::NoResponders, landing: Landing::Settled }),
                 _ => Ok(message.payload.clone()),
@@ -67,10 +67,10 @@ impl Jetstream {
         let messages = self.client().subscribe(subject.to_owned()).await;
         let messages = messages.map_err(|_| Unknown::settled("serve", subject, Cause::Disconnected))?;
         let connection = self.clone();
-        Ok(messages.filter_map(move |message| std::future::ready(connection.asked(message))).boxed())
+        Ok(messages.filter_map(move |message| std::future::ready(connection.incoming_request(message))).boxed())
     }
 
-    fn asked(&self, message: Message) -> Option<IncomingRequest> {
+    fn incoming_request(&self, message: Message) -> Option<IncomingRequest> {
         let connection = self.clone();
         let to = message.reply?;
         Some(IncomingRequest::new(message.payload, move |payload| connection.reply(to, payload)))
@@ -78,7 +78,7 @@ impl Jetstream {
 
     /// Sends a reply, unless the connection's queue is full. The other process then asks again.
     fn reply(&self, to: Subject, payload: Bytes) {
-        add(&self.desk().counters.bytes_out, wire_len(&to, None, &payload));
+        add(&self.router().counters.bytes_out, wire_len(&to, None, &payload));
         let reply = OutboundMessage { subject: to, reply: None, payload, headers: None };
         if self.client().publish_message(reply).now_or_never().is_none() {
             tracing::debug!("reply_dropped_by_a_full_connection");

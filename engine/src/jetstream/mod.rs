@@ -5,9 +5,9 @@
 //! client chooses. `resend` limits their rate. A write is sent once. Without a trustworthy reply, it is unknown.
 //!
 //! What this module guarantees:
-//! - A reply comes from the stream's leader, or from a member that believes to lead. A member that is cut off does so for
+//! - A reply comes from the stream's leader, or from a member that believes it leads. A member that is cut off does so for
 //!   up to 20 s. Replies older than what this connection knows are rejected as stale.
-//! - A batch read returns one replica's copy at one instant. The copy may be stale, and says how far it had come.
+//! - A batch read returns one replica's records at one instant. They may be stale, so it also returns the replica's last sequence.
 //! - A full scan returns one replica's records, but not of one instant.
 //! - A lost connection ends every pending request at once, as unknown. Without a connection, nothing is sent or queued.
 //! - When the server announces its stop, the connection moves to another one between two requests; see `lame_duck`.
@@ -44,6 +44,7 @@ mod walk;
 pub mod pending;
 
 pub use crate::meter::{CostMeter, OperationCost};
+pub(crate) use batch_get::RecordBatch;
 pub use batch_get::{BatchGet, BatchSnapshot, StreamRecord};
 pub use connection::{ConnectError, ConnectionOptions, Jetstream, ServerInfo};
 pub use consumer::{ConsumerScan, ScanValues};

@@ -16,7 +16,8 @@ use coordproto::jetstream::direct::MOST_RECORDS;
 /// The buckets of the timer wheel, one for each tick. Distant deadlines share a bucket with near ones.
 const BUCKETS: usize = 512;
 /// The most unread replies of a request for one answer. More would only repeat.
-const MOST_REPLIES: usize = 4;
+const UNREAD_REPLIES_MAX: usize = 4;
+/// The end of a list of slots, or no bucket.
 const NONE: u32 = u32::MAX;
 
 /// The time unit of the timer wheel.
@@ -46,7 +47,7 @@ pub enum ReplyCapacity {
 impl ReplyCapacity {
     fn replies(self) -> usize {
         match self {
-            ReplyCapacity::Answer => MOST_REPLIES,
+            ReplyCapacity::Answer => UNREAD_REPLIES_MAX,
             ReplyCapacity::Batch => MOST_RECORDS + 1,
         }
     }
@@ -77,7 +78,7 @@ pub enum ReplyRouting {
 struct PendingEntry<T> {
     generation: u32,
     live: bool,
-    room: ReplyCapacity,
+    reply_capacity: ReplyCapacity,
     replies: VecDeque<T>,
     waker: Option<Waker>,
     deadline: WheelTick,
@@ -101,8 +102,10 @@ impl<T> PendingEntry<T> {
 /// The pending requests of one connection.
 pub struct PendingRequests<T> {
     slots: Vec<PendingEntry<T>>,
+    /// The first free slot.
     free: u32,
     live: usize,
+    /// The first slot in the list of each bucket.
     heads: [u32; BUCKETS],
     /// One bit for each bucket that is not empty.
     occupied: [u64; BUCKETS / 64],
@@ -129,13 +132,13 @@ impl<T> PendingRequests<T> {
     }
 
     /// Adds a request that expires at `deadline`. At `resend`, if that is earlier, it gets [`RequestEvent::Resend`].
-    pub fn insert(&mut self, deadline: WheelTick, resend: WheelTick, room: ReplyCapacity) -> RequestKey {
+    pub fn insert(&mut self, deadline: WheelTick, resend: WheelTick, reply_capacity: ReplyCapacity) -> RequestKey {
         let slot = if self.free == NONE {
             let slot = u32::try_from(self.slots.len()).expect("memory ends long before 2^32 waiters");
             self.slots.push(PendingEntry {
                 generation: 0,
                 live: false,
-                room,
+                reply_capacity,
                 replies: VecDeque::new(),
                 waker: None,
                 deadline,
@@ -153,15 +156,15 @@ impl<T> PendingRequests<T> {
             self.free = self.slots[slot as usize].next;
             slot
         };
-        let waiter = &mut self.slots[slot as usize];
-        waiter.live = true;
-        waiter.room = room;
-        waiter.deadline = deadline;
-        waiter.resend = resend;
-        waiter.resend_due = false;
-        waiter.expired = false;
-        waiter.failed = false;
-        let key = RequestKey { slot, generation: waiter.generation };
+        let entry = &mut self.slots[slot as usize];
+        entry.live = true;
+        entry.reply_capacity = reply_capacity;
+        entry.deadline = deadline;
+        entry.resend = resend;
+        entry.resend_due = false;
+        entry.expired = false;
+        entry.failed = false;
+        let key = RequestKey { slot, generation: entry.generation };
         self.live += 1;
         self.link(slot);
         key
@@ -174,16 +177,16 @@ impl<T> PendingRequests<T> {
         }
         self.unlink(key.slot);
         let free = self.free;
-        let waiter = &mut self.slots[key.slot as usize];
-        waiter.live = false;
-        waiter.generation = waiter.generation.wrapping_add(1);
-        match waiter.room {
-            ReplyCapacity::Answer => waiter.replies.clear(),
+        let entry = &mut self.slots[key.slot as usize];
+        entry.live = false;
+        entry.generation = entry.generation.wrapping_add(1);
+        match entry.reply_capacity {
+            ReplyCapacity::Answer => entry.replies.clear(),
             // Free the memory: the next request in this slot probably needs one reply.
-            ReplyCapacity::Batch => waiter.replies = VecDeque::new(),
+            ReplyCapacity::Batch => entry.replies = VecDeque::new(),
         }
-        waiter.waker = None;
-        waiter.next = free;
+        entry.waker = None;
+        entry.next = free;
         self.free = key.slot;
         self.live -= 1;
     }
@@ -192,10 +195,10 @@ impl<T> PendingRequests<T> {
     /// every record would cost more than reading them.
     pub fn deliver(&mut self, key: RequestKey, reply: T, ends: bool) -> ReplyRouting {
         match self.find(key) {
-            Some(waiter) if waiter.replies.len() < waiter.room.replies() => {
-                waiter.replies.push_back(reply);
-                let wakes = ends || waiter.room == ReplyCapacity::Answer;
-                ReplyRouting::Taken(if wakes { waiter.waker.take() } else { None })
+            Some(entry) if entry.replies.len() < entry.reply_capacity.replies() => {
+                entry.replies.push_back(reply);
+                let wakes = ends || entry.reply_capacity == ReplyCapacity::Answer;
+                ReplyRouting::Taken(if wakes { entry.waker.take() } else { None })
             }
             _ => ReplyRouting::Late,
         }
@@ -206,20 +209,20 @@ impl<T> PendingRequests<T> {
     /// # Panics
     /// If the request was removed.
     pub fn poll(&mut self, key: RequestKey, context: &mut Context<'_>) -> Poll<RequestEvent<T>> {
-        let waiter = self.find(key).expect("a waiter is polled only by its owner, who removes it");
-        if let Some(reply) = waiter.replies.pop_front() {
+        let entry = self.find(key).expect("a waiter is polled only by its owner, who removes it");
+        if let Some(reply) = entry.replies.pop_front() {
             return Poll::Ready(RequestEvent::Reply(reply));
         }
-        if waiter.failed {
+        if entry.failed {
             return Poll::Ready(RequestEvent::Failed);
         }
-        if waiter.expired {
+        if entry.expired {
             return Poll::Ready(RequestEvent::Expired);
         }
-        if std::mem::take(&mut waiter.resend_due) {
+        if std::mem::take(&mut entry.resend_due) {
             return Poll::Ready(RequestEvent::Resend);
         }
-        match &mut waiter.waker {
+        match &mut entry.waker {
             Some(waker) => waker.clone_from(context.waker()),
             none => *none = Some(context.waker().clone()),
         }
@@ -231,9 +234,9 @@ impl<T> PendingRequests<T> {
     /// # Panics
     /// If the request was removed.
     pub fn wake_for(&mut self, key: RequestKey, waker: &Waker) {
-        let waiter = self.find(key).expect("a waiter is asked only by its owner, who removes it");
-        if waiter.replies.is_empty() && !waiter.failed && !waiter.expired && !waiter.resend_due {
-            waiter.waker = Some(waker.clone());
+        let entry = self.find(key).expect("a waiter is asked only by its owner, who removes it");
+        if entry.replies.is_empty() && !entry.failed && !entry.expired && !entry.resend_due {
+            entry.waker = Some(waker.clone());
         } else {
             waker.wake_by_ref();
         }
@@ -241,23 +244,23 @@ impl<T> PendingRequests<T> {
 
     /// Sets the time of the next [`RequestEvent::Resend`].
     pub fn resend_at(&mut self, key: RequestKey, resend: WheelTick) {
-        self.retime(key, |waiter| waiter.resend = resend);
+        self.retime(key, |entry| entry.resend = resend);
     }
 
     /// Moves the deadline to `deadline` if that is earlier, and cancels the resend.
     pub fn end_by(&mut self, key: RequestKey, deadline: WheelTick) {
-        self.retime(key, |waiter| {
-            waiter.deadline = waiter.deadline.min(deadline);
-            waiter.resend = NEVER;
+        self.retime(key, |entry| {
+            entry.deadline = entry.deadline.min(deadline);
+            entry.resend = NEVER;
         });
     }
 
     fn retime(&mut self, key: RequestKey, change: impl FnOnce(&mut PendingEntry<T>)) {
-        if let Some(waiter) = self.find(key) {
-            change(waiter);
-            let over = waiter.expired || waiter.failed;
+        if let Some(entry) = self.find(key) {
+            change(entry);
+            let has_ended = entry.expired || entry.failed;
             self.unlink(key.slot);
-            if !over {
+            if !has_ended {
                 self.link(key.slot);
             }
         }
@@ -273,22 +276,22 @@ impl<T> PendingRequests<T> {
         self.now = now;
         for tick in first..=now {
             let bucket = bucket(tick);
-            if self.occupied[bucket / 64] & (1 << (bucket % 64)) == 0 {
+            if !self.is_occupied(bucket) {
                 continue;
             }
             let mut slot = self.heads[bucket];
             while slot != NONE {
-                let waiter = &mut self.slots[slot as usize];
-                let next = waiter.next;
-                if waiter.due() <= now {
-                    if waiter.deadline <= now {
-                        waiter.expired = true;
+                let entry = &mut self.slots[slot as usize];
+                let next = entry.next;
+                if entry.due() <= now {
+                    if entry.deadline <= now {
+                        entry.expired = true;
                     } else {
-                        waiter.resend_due = true;
-                        waiter.resend = NEVER;
+                        entry.resend_due = true;
+                        entry.resend = NEVER;
                     }
-                    wake.extend(waiter.waker.take());
-                    let expired = waiter.expired;
+                    wake.extend(entry.waker.take());
+                    let expired = entry.expired;
                     self.unlink(slot);
                     if !expired {
                         self.link(slot);
@@ -301,10 +304,11 @@ impl<T> PendingRequests<T> {
 
     /// The next tick at which [`PendingRequests::advance`] may have work. `None` if no timer is set.
     pub fn next_due(&self) -> Option<WheelTick> {
-        (1..=BUCKETS as WheelTick).map(|ahead| self.now + ahead).find(|&tick| {
-            let bucket = bucket(tick);
-            self.occupied[bucket / 64] & (1 << (bucket % 64)) != 0
-        })
+        (1..=BUCKETS as WheelTick).map(|ahead| self.now + ahead).find(|&tick| self.is_occupied(bucket(tick)))
+    }
+
+    fn is_occupied(&self, bucket: usize) -> bool {
+        self.occupied[bucket / 64] & (1 << (bucket % 64)) != 0
     }
 
     /// Ends every request because the connection was lost.
@@ -312,45 +316,47 @@ impl<T> PendingRequests<T> {
         for slot in 0..self.slots.len() as u32 {
             if self.slots[slot as usize].live {
                 self.unlink(slot);
-                let waiter = &mut self.slots[slot as usize];
-                waiter.failed = true;
-                wake.extend(waiter.waker.take());
+                let entry = &mut self.slots[slot as usize];
+                entry.failed = true;
+                wake.extend(entry.waker.take());
             }
         }
     }
 
     fn find(&mut self, key: RequestKey) -> Option<&mut PendingEntry<T>> {
-        self.slots.get_mut(key.slot as usize).filter(|waiter| waiter.live && waiter.generation == key.generation)
+        self.slots.get_mut(key.slot as usize).filter(|entry| entry.live && entry.generation == key.generation)
     }
 
+    /// Adds a request to the bucket of its next timer.
     fn link(&mut self, slot: u32) {
-        // An overdue timer goes into the next bucket.
         let due = self.slots[slot as usize].due();
         if due == NEVER {
             return;
         }
+        // An overdue timer goes into the next bucket.
         let bucket = bucket(due.max(self.now + 1));
         let head = std::mem::replace(&mut self.heads[bucket], slot);
         self.occupied[bucket / 64] |= 1 << (bucket % 64);
         if head != NONE {
             self.slots[head as usize].previous = slot;
         }
-        let waiter = &mut self.slots[slot as usize];
-        waiter.bucket = bucket as u32;
-        waiter.previous = NONE;
-        waiter.next = head;
+        let entry = &mut self.slots[slot as usize];
+        entry.bucket = bucket as u32;
+        entry.previous = NONE;
+        entry.next = head;
     }
 
+    /// Takes a request out of its bucket, if it is in one.
     fn unlink(&mut self, slot: u32) {
-        let waiter = &mut self.slots[slot as usize];
-        let bucket = std::mem::replace(&mut waiter.bucket, NONE);
+        let entry = &mut self.slots[slot as usize];
+        let bucket = std::mem::replace(&mut entry.bucket, NONE);
         if bucket == NONE {
             return;
         }
-        let previous = waiter.previous;
-        let next = waiter.next;
-        waiter.previous = NONE;
-        waiter.next = NONE;
+        let previous = entry.previous;
+        let next = entry.next;
+        entry.previous = NONE;
+        entry.next = NONE;
         if next != NONE {
             self.slots[next as usize].previous = previous;
         }

@@ -90,8 +90,8 @@ impl Jetstream {
     ) -> Result<PublishVerdict, Error> {
         let expect = write.expect;
         let headers = write.headers();
-        self.fits(headers.as_ref(), &value)?;
-        let call = OutgoingRequest {
+        self.check_size(headers.as_ref(), &value)?;
+        let request = OutgoingRequest {
             kind: RequestKind::Publish,
             op: "put",
             resource: subject,
@@ -101,10 +101,10 @@ impl Jetstream {
             by,
         };
         let sent = self.env().now();
-        let put = self.exchange(call, |message| {
+        let put = self.send_request(request, |message| {
             let reply = puback::parse(&message.payload);
             if let Ok(ApiReply::Ok(ack)) = &reply {
-                self.learn(ack.stream, |mark| mark.raise(ack.seq));
+                self.update_watermark(ack.stream, |watermark| watermark.raise(ack.seq));
                 let now = self.env().now();
                 self.distance().record(ack.stream, now.since(sent), now);
             }
@@ -118,8 +118,8 @@ impl Jetstream {
     /// Asks the leader for the revision of `subject`, 0 for none, with a write that it must refuse. It is sent once.
     pub(crate) async fn probe(&self, subject: &str, by: Instant) -> Result<u64, Error> {
         let headers = PublishOptions::at(verdict::PROBED).headers();
-        self.fits(headers.as_ref(), &Bytes::new())?;
-        let call = OutgoingRequest {
+        self.check_size(headers.as_ref(), &Bytes::new())?;
+        let request = OutgoingRequest {
             kind: RequestKind::Publish,
             op: "probe",
             resource: subject,
@@ -128,7 +128,9 @@ impl Jetstream {
             payload: Bytes::new(),
             by,
         };
-        Ok(self.exchange(call, |message| verdict::probe(status(message), puback::parse(&message.payload))).await?)
+        Ok(self
+            .send_request(request, |message| verdict::probe(status(message), puback::parse(&message.payload)))
+            .await?)
     }
 
     /// Sends a message without an acknowledgement. Returns when the connection has queued it.
@@ -136,7 +138,7 @@ impl Jetstream {
     /// # Errors
     /// [`BadArgument`] if the message is too large for the broker; unknown without a connection. Nothing was sent then.
     pub async fn publish(&self, subject: &str, payload: Bytes) -> Result<(), Error> {
-        self.fits(None, &payload)?;
+        self.check_size(None, &payload)?;
         let message = OutboundMessage {
             subject: self.subject("publish", subject, |into| into.put_slice(subject.as_bytes()))?,
             reply: None,
@@ -147,13 +149,13 @@ impl Jetstream {
         if !self.connected_after_move().await {
             return Err(lost().into());
         }
-        add(&self.desk().counters.bytes_out, wire_len(subject, None, &message.payload));
+        add(&self.router().counters.bytes_out, wire_len(subject, None, &message.payload));
         self.client().publish_message(message).await.map_err(|_| lost().into())
     }
 
     /// Joins two parts of a subject in the connection's buffer.
     pub(crate) fn joined(&self, prefix: &str, rest: &str) -> Subject {
-        let joined = self.desk().carve(|into| {
+        let joined = self.router().write_to_block(|into| {
             into.put_slice(prefix.as_bytes());
             into.put_slice(rest.as_bytes());
         });
@@ -168,12 +170,12 @@ impl Jetstream {
         resource: &str,
         write: impl FnOnce(&mut bytes::BytesMut),
     ) -> Result<Subject, Unknown> {
-        let mut subject = self.desk().carve(write);
+        let mut subject = self.router().write_to_block(write);
         if let Some(api) = self.domain_api()
             && let Some(rest) =
                 subject.strip_prefix(b"$JS.API.").or_else(|| subject.starts_with(b"$KV.").then_some(&*subject))
         {
-            subject = self.desk().carve(|into| {
+            subject = self.router().write_to_block(|into| {
                 into.put_slice(api.as_bytes());
                 into.put_slice(rest);
             });
@@ -183,7 +185,7 @@ impl Jetstream {
     }
 
     /// Checks the size first: the broker closes a connection that sends too much, and all pending requests would fail.
-    fn fits(&self, headers: Option<&HeaderMap>, payload: &Bytes) -> Result<(), BadArgument> {
+    fn check_size(&self, headers: Option<&HeaderMap>, payload: &Bytes) -> Result<(), BadArgument> {
         let size = payload.len() + headers.map_or(0, headers_len);
         let limit = self.max_payload();
         if size <= limit {

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use async_nats::Message;
+use bytes::Bytes;
 use coordproto::answer::Unknown;
 use coordproto::jetstream::requests::{self, ApiVerb};
 use coordproto::jetstream::{Leadership, StoredMessage, StreamInfo, verdict};
@@ -28,20 +29,20 @@ impl Jetstream {
         at_least: u64,
         by: Instant,
     ) -> Result<Option<StoredMessage>, Unknown> {
-        let call = OutgoingRequest {
+        let request = OutgoingRequest {
             kind: RequestKind::LeaderRead,
             op: "read",
             resource: subject,
             subject: self
                 .subject("read", subject, |into| requests::stream_subject(into, ApiVerb::MessageGet, stream))?,
             headers: None,
-            payload: self.desk().carve(|into| requests::last_by_subject(into, subject)),
+            payload: self.router().write_to_block(|into| requests::last_by_subject(into, subject)),
             by,
         };
         let judge = |message: &Message| verdict::leader_read(status(message), &message.payload, subject, at_least);
-        let found = self.exchange(call, judge).await?;
+        let found = self.send_request(request, judge).await?;
         if let Some(stored) = &found {
-            self.learn(stream, |mark| mark.raise_read(stored.revision, stored.time));
+            self.update_watermark(stream, |watermark| watermark.raise_read(stored.revision, stored.time));
         }
         Ok(found)
     }
@@ -62,7 +63,7 @@ impl Jetstream {
         const SUBJECT: &str = "$JS.API.STREAM.NAMES";
         let mut names = Vec::new();
         loop {
-            let call = OutgoingRequest {
+            let request = OutgoingRequest {
                 kind: RequestKind::Info,
                 op: "request",
                 resource: SUBJECT,
@@ -71,7 +72,8 @@ impl Jetstream {
                 payload: format!(r#"{{"offset":{}}}"#, names.len()).into(),
                 by,
             };
-            let page = self.exchange(call, |message| verdict::stream_names(status(message), &message.payload)).await?;
+            let page =
+                self.send_request(request, |message| verdict::stream_names(status(message), &message.payload)).await?;
             let is_last = page.names.is_empty() || names.len() + page.names.len() >= page.total;
             names.extend(page.names);
             if is_last {
@@ -80,39 +82,45 @@ impl Jetstream {
         }
     }
 
-    /// As [`Jetstream::info`], with a filter's page at an offset. The broker may need the time `work` for it.
+    /// As [`Jetstream::info`], with a filter's page at an offset. The broker may need `broker_time` for it.
     pub(crate) async fn info_page(
         &self,
         stream: &str,
         page: Option<(&str, u64)>,
-        work: Duration,
+        broker_time: Duration,
         by: Instant,
     ) -> Result<Option<StreamInfo>, Unknown> {
-        let call = OutgoingRequest {
+        let request = OutgoingRequest {
             kind: if page.is_some() { RequestKind::Index } else { RequestKind::Info },
             op: "info",
             resource: stream,
             subject: self.subject("info", stream, |into| requests::stream_subject(into, ApiVerb::Info, stream))?,
             headers: None,
-            payload: page
-                .map(|(filter, offset)| self.desk().carve(|into| requests::index_page(into, filter, offset)))
-                .unwrap_or_default(),
+            payload: match page {
+                Some((filter, offset)) => {
+                    self.router().write_to_block(|into| requests::index_page(into, filter, offset))
+                }
+                None => Bytes::new(),
+            },
             by,
         };
         // Compare the reply only with what was known before the request.
-        let mark = self.mark(stream);
-        let asked = self.env().now();
-        let found =
-            self.exchange_costly(call, work, |message| verdict::info(status(message), &message.payload, mark)).await?;
+        let watermark = self.watermark(stream);
+        let sent = self.env().now();
+        let found = self
+            .send_costly_request(request, broker_time, |message| {
+                verdict::info(status(message), &message.payload, watermark)
+            })
+            .await?;
         if let Some(info) = &found {
             let member = if let Leadership::Led(leader) = &info.leadership { leader } else { "broker" };
-            self.clocks().note(member, ClockReading::new(info.ts, asked, self.env()));
-            if mark.is_replaced_by(info.created) {
-                self.went_back(stream, mark.seq(), info.last_seq);
+            self.clocks().note(member, ClockReading::new(info.ts, sent, self.env()));
+            if watermark.is_replaced_by(info.created) {
+                self.record_rollback(stream, watermark.seq(), info.last_seq);
             }
-            self.learn(stream, |mark| {
+            self.update_watermark(stream, |watermark| {
                 // Refused only if a newer state was learned meanwhile. Keep that one.
-                let _ = mark.admit(info.created, info.last_seq);
+                let _ = watermark.admit(info.created, info.last_seq);
             });
         }
         Ok(found)

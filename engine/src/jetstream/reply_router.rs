@@ -23,7 +23,9 @@ use crate::env::{Env, Instant};
 /// The resolution of the timers. A deadline is never early, and late by at most this.
 const TICK_MS: u64 = 5;
 /// The size of the blocks that subjects and small bodies are allocated from.
-const BLOCK: usize = 64 * 1024;
+const BLOCK_BYTES: usize = 64 * 1024;
+/// A block with less room is replaced, so that a subject rarely makes it grow.
+const BLOCK_ROOM_MIN: usize = 512;
 
 /// The state of the connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,9 +46,9 @@ pub(super) struct ReplyRouter {
     start: Instant,
     /// A reply subject is this prefix, a slot, a dot and a generation.
     prefix: Box<str>,
-    board: Mutex<RouterState>,
+    state: Mutex<RouterState>,
     /// Wakes the timer task: a timer is due earlier than planned.
-    sooner: Notify,
+    timer_moved: Notify,
     pub(super) link: watch::Sender<LinkState>,
     pub(super) counters: ConnectionCounters,
     pub(super) moves: MoveState,
@@ -54,41 +56,41 @@ pub(super) struct ReplyRouter {
     /// The troubles that were logged lately, each with its time.
     troubles_logged: Mutex<Vec<(String, Instant)>>,
     /// When a record of an abandoned batch arrived last.
-    pub(super) late_record: Mutex<Option<Instant>>,
+    pub(super) late_record_at: Mutex<Option<Instant>>,
 }
 
 struct RouterState {
-    waiters: PendingRequests<Message>,
+    requests: PendingRequests<Message>,
     /// When the timer task checks next.
-    looks_at: WheelTick,
+    next_check: WheelTick,
     block: BytesMut,
 }
 
 impl ReplyRouter {
     /// `prefix` ends in a dot. `capacity` is how many requests fit without an allocation.
     pub(super) fn new(env: Env, prefix: &str, capacity: usize) -> ReplyRouter {
-        let board = RouterState {
-            waiters: PendingRequests::with_capacity(capacity),
-            looks_at: NEVER,
-            block: BytesMut::with_capacity(BLOCK),
+        let state = RouterState {
+            requests: PendingRequests::with_capacity(capacity),
+            next_check: NEVER,
+            block: BytesMut::with_capacity(BLOCK_BYTES),
         };
         ReplyRouter {
             start: env.now(),
             env,
             prefix: prefix.into(),
-            board: Mutex::new(board),
-            sooner: Notify::new(),
+            state: Mutex::new(state),
+            timer_moved: Notify::new(),
             link: watch::Sender::new(LinkState::default()),
             counters: ConnectionCounters::default(),
             moves: MoveState::default(),
             refusals: RecentRefusals::default(),
             troubles_logged: Mutex::default(),
-            late_record: Mutex::default(),
+            late_record_at: Mutex::default(),
         }
     }
 
     /// Whether to log this trouble now. The client reports it for each message, or for each attempt to reconnect.
-    pub(super) fn logs_trouble(&self, trouble: String) -> bool {
+    pub(super) fn should_log_trouble(&self, trouble: String) -> bool {
         let now = self.env.now();
         let mut logged = self.troubles_logged.lock();
         logged.retain(|(_, at)| now.since(*at) < TROUBLE_LOG_INTERVAL);
@@ -100,34 +102,34 @@ impl ReplyRouter {
     }
 
     /// Writes a subject or a small body into a shared block, without a separate allocation.
-    pub(super) fn carve(&self, write: impl FnOnce(&mut BytesMut)) -> Bytes {
-        carve(&mut self.board.lock().block, write)
+    pub(super) fn write_to_block(&self, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+        write_to_block(&mut self.state.lock().block, write)
     }
 
     /// Adds a pending request. Returns it with its reply subject.
-    pub(super) fn wait(
+    pub(super) fn register(
         &self,
         deadline: Instant,
         resend: Option<Instant>,
-        room: ReplyCapacity,
+        capacity: ReplyCapacity,
     ) -> (PendingRequest<'_>, Subject) {
         let deadline = self.tick_after(deadline);
         let resend = resend.map_or(NEVER, |at| self.tick_after(at));
-        let mut board = self.board.lock();
-        let key = board.waiters.insert(deadline, resend, room);
-        let reply = carve(&mut board.block, |block| {
+        let mut state = self.state.lock();
+        let key = state.requests.insert(deadline, resend, capacity);
+        let reply = write_to_block(&mut state.block, |block| {
             block.put_slice(self.prefix.as_bytes());
             block.put_slice(key.slot.format_into(&mut NumBuffer::new()).as_bytes());
             block.put_u8(b'.');
             block.put_slice(key.generation.format_into(&mut NumBuffer::new()).as_bytes());
         });
-        self.look_by(board, deadline.min(resend));
-        (PendingRequest { desk: self, key }, Subject::try_from(reply).expect("a str and digits are UTF-8"))
+        self.check_timers_by(state, deadline.min(resend));
+        (PendingRequest { router: self, key }, Subject::try_from(reply).expect("a str and digits are UTF-8"))
     }
 
     /// The number of pending requests.
-    pub(super) fn waiting(&self) -> usize {
-        self.board.lock().waiters.len()
+    pub(super) fn pending_count(&self) -> usize {
+        self.state.lock().requests.len()
     }
 
     /// Routes a reply to its request. Wakes the task after the lock is released.
@@ -137,7 +139,7 @@ impl ReplyRouter {
         let ends = message.status.is_some();
         let is_record = !ends && message.headers.is_some();
         let delivery = match self.key(&message.subject) {
-            Some(key) => self.board.lock().waiters.deliver(key, message, ends),
+            Some(key) => self.state.lock().requests.deliver(key, message, ends),
             None => ReplyRouting::Late,
         };
         match delivery {
@@ -145,7 +147,7 @@ impl ReplyRouter {
             ReplyRouting::Taken(None) => {}
             ReplyRouting::Late => {
                 if is_record {
-                    *self.late_record.lock() = Some(self.env.now());
+                    *self.late_record_at.lock() = Some(self.env.now());
                 }
                 add(&self.counters.late, 1);
             }
@@ -158,32 +160,32 @@ impl ReplyRouter {
     }
 
     /// Reads the reply subscription. It does nothing else, because a full subscription buffer drops replies.
-    pub(super) async fn take_replies(&self, mut replies: async_nats::Subscriber) {
+    pub(super) async fn route_replies(&self, mut replies: async_nats::Subscriber) {
         while let Some(message) = replies.next().await {
             self.deliver(message);
         }
     }
 
     /// Runs the timers. Sleeps until the next one is due. Sets no timer while no request is pending.
-    pub(super) async fn turn_wheel(&self) {
+    pub(super) async fn run_timers(&self) {
         let mut wake = Vec::new();
         loop {
             let next = {
-                let mut board = self.board.lock();
+                let mut state = self.state.lock();
                 let now = self.tick_before(self.env.now());
-                board.waiters.advance(now, &mut wake);
-                let next = board.waiters.next_due();
-                board.looks_at = next.unwrap_or(NEVER);
+                state.requests.advance(now, &mut wake);
+                let next = state.requests.next_due();
+                state.next_check = next.unwrap_or(NEVER);
                 next
             };
             wake.drain(..).for_each(Waker::wake);
             match next {
-                None => self.sooner.notified().await,
+                None => self.timer_moved.notified().await,
                 Some(tick) => {
                     let at = self.start + Duration::from_millis(tick * TICK_MS);
                     tokio::select! {
                         () = self.env.sleep_until(at) => {}
-                        () = self.sooner.notified() => {}
+                        () = self.timer_moved.notified() => {}
                     }
                 }
             }
@@ -204,16 +206,17 @@ impl ReplyRouter {
     pub(super) fn lost(&self) {
         self.counters.disconnects.fetch_add(1, Relaxed);
         let mut wake = Vec::new();
-        self.board.lock().waiters.fail_all(&mut wake);
+        self.state.lock().requests.fail_all(&mut wake);
         self.link.send_modify(|link| *link = LinkState { up: false, losses: link.losses + 1 });
         wake.into_iter().for_each(Waker::wake);
     }
 
-    fn look_by(&self, mut board: parking_lot::MutexGuard<'_, RouterState>, tick: WheelTick) {
-        if tick < board.looks_at {
-            board.looks_at = tick;
-            drop(board);
-            self.sooner.notify_one();
+    /// Wakes the timer task if it would sleep beyond `tick`.
+    fn check_timers_by(&self, mut state: parking_lot::MutexGuard<'_, RouterState>, tick: WheelTick) {
+        if tick < state.next_check {
+            state.next_check = tick;
+            drop(state);
+            self.timer_moved.notify_one();
         }
     }
 
@@ -226,9 +229,9 @@ impl ReplyRouter {
     }
 }
 
-fn carve(block: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) -> Bytes {
-    if block.capacity() < 512 {
-        *block = BytesMut::with_capacity(BLOCK);
+fn write_to_block(block: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) -> Bytes {
+    if block.capacity() < BLOCK_ROOM_MIN {
+        *block = BytesMut::with_capacity(BLOCK_BYTES);
     }
     write(block);
     block.split().freeze()
@@ -236,7 +239,7 @@ fn carve(block: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) -> Bytes {
 
 /// A pending request. Dropping it removes the request.
 pub(super) struct PendingRequest<'a> {
-    desk: &'a ReplyRouter,
+    router: &'a ReplyRouter,
     key: RequestKey,
 }
 
@@ -247,18 +250,18 @@ impl PendingRequest<'_> {
     }
 
     pub(super) fn poll(&self, context: &mut Context<'_>) -> Poll<RequestEvent<Message>> {
-        self.desk.board.lock().waiters.poll(self.key, context)
+        self.router.state.lock().requests.poll(self.key, context)
     }
 
     /// Yields once before the first reply is read, however early it arrives. The task can then send its other requests
     /// first, and parallel requests count as one round trip on any machine.
-    pub(super) async fn turn(&self) {
-        let mut turned = false;
+    pub(super) async fn yield_once(&self) {
+        let mut has_yielded = false;
         poll_fn(|context| {
-            if std::mem::replace(&mut turned, true) {
+            if std::mem::replace(&mut has_yielded, true) {
                 return Poll::Ready(());
             }
-            self.desk.board.lock().waiters.wake_for(self.key, context.waker());
+            self.router.state.lock().requests.wake_for(self.key, context.waker());
             Poll::Pending
         })
         .await;
@@ -266,24 +269,24 @@ impl PendingRequest<'_> {
 
     /// Sets the time of the next resend.
     pub(super) fn resend_at(&self, at: Instant) {
-        let tick = self.desk.tick_after(at);
-        let mut board = self.desk.board.lock();
-        board.waiters.resend_at(self.key, tick);
-        self.desk.look_by(board, tick);
+        let tick = self.router.tick_after(at);
+        let mut state = self.router.state.lock();
+        state.requests.resend_at(self.key, tick);
+        self.router.check_timers_by(state, tick);
     }
 
     /// Moves the deadline to `at` if that is earlier.
     pub(super) fn end_by(&self, at: Instant) {
-        let tick = self.desk.tick_after(at);
-        let mut board = self.desk.board.lock();
-        board.waiters.end_by(self.key, tick);
-        self.desk.look_by(board, tick);
+        let tick = self.router.tick_after(at);
+        let mut state = self.router.state.lock();
+        state.requests.end_by(self.key, tick);
+        self.router.check_timers_by(state, tick);
     }
 }
 
 impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
-        self.desk.board.lock().waiters.remove(self.key);
+        self.router.state.lock().requests.remove(self.key);
     }
 }
 
@@ -294,10 +297,10 @@ mod tests {
     use super::*;
     use crate::tasks::{self, Task};
 
-    fn desk() -> (Arc<ReplyRouter>, Task<()>) {
-        let desk = Arc::new(ReplyRouter::new(Env::seeded(1), "_INBOX.x.", 8));
-        let wheel = desk.clone();
-        (desk, tasks::spawn(async move { wheel.turn_wheel().await }))
+    fn router() -> (Arc<ReplyRouter>, Task<()>) {
+        let router = Arc::new(ReplyRouter::new(Env::seeded(1), "_INBOX.x.", 8));
+        let timers = router.clone();
+        (router, tasks::spawn(async move { timers.run_timers().await }))
     }
 
     fn message(subject: Subject) -> Message {
@@ -314,73 +317,75 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_deadline_is_kept_to_the_tick_and_never_early() {
-        let (desk, _wheel) = desk();
+        let (router, _timers) = router();
         for wait_ms in [0, 1, 5, 999, 7001] {
-            let (start, wait) = (desk.env.now(), Duration::from_millis(wait_ms));
-            let (waiting, _) = desk.wait(start + wait, None, ReplyCapacity::Answer);
-            assert!(matches!(waiting.next().await, RequestEvent::Expired));
-            let waited = desk.env.now().since(start);
+            let start = router.env.now();
+            let wait = Duration::from_millis(wait_ms);
+            let (registration, _) = router.register(start + wait, None, ReplyCapacity::Answer);
+            assert!(matches!(registration.next().await, RequestEvent::Expired));
+            let waited = router.env.now().since(start);
             assert!(waited >= wait && waited <= wait + Duration::from_millis(2 * TICK_MS), "{wait:?} {waited:?}");
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_nearer_deadline_is_kept_while_the_wheel_sleeps_for_a_farther_one() {
-        let (desk, _wheel) = desk();
-        let start = desk.env.now();
-        let (far, _) = desk.wait(start + Duration::from_secs(3), None, ReplyCapacity::Answer);
-        desk.env.sleep(Duration::from_millis(100)).await;
-        let (near, _) = desk.wait(start + Duration::from_millis(200), None, ReplyCapacity::Answer);
+        let (router, _timers) = router();
+        let start = router.env.now();
+        let (far, _) = router.register(start + Duration::from_secs(3), None, ReplyCapacity::Answer);
+        router.env.sleep(Duration::from_millis(100)).await;
+        let (near, _) = router.register(start + Duration::from_millis(200), None, ReplyCapacity::Answer);
         assert!(matches!(near.next().await, RequestEvent::Expired));
-        assert!(desk.env.now().since(start) < Duration::from_millis(220));
+        assert!(router.env.now().since(start) < Duration::from_millis(220));
         far.end_by(start + Duration::from_millis(300));
         assert!(matches!(far.next().await, RequestEvent::Expired));
-        assert!(desk.env.now().since(start) < Duration::from_millis(320));
+        assert!(router.env.now().since(start) < Duration::from_millis(320));
     }
 
     #[tokio::test(start_paused = true)]
     async fn nobody_waiting_arms_no_timer() {
-        let (desk, wheel) = desk();
-        let (waiting, _) = desk.wait(desk.env.now() + Duration::from_secs(1), None, ReplyCapacity::Answer);
-        drop(waiting);
-        desk.env.sleep(Duration::from_secs(3600)).await;
-        assert_eq!(desk.board.lock().looks_at, NEVER);
-        assert_eq!(desk.waiting(), 0);
-        assert!(!wheel.is_finished());
+        let (router, timers) = router();
+        let (registration, _) = router.register(router.env.now() + Duration::from_secs(1), None, ReplyCapacity::Answer);
+        drop(registration);
+        router.env.sleep(Duration::from_secs(3600)).await;
+        assert_eq!(router.state.lock().next_check, NEVER);
+        assert_eq!(router.pending_count(), 0);
+        assert!(!timers.is_finished());
     }
 
     #[tokio::test]
     async fn a_reply_finds_its_waiter_by_its_subject_alone() {
-        let (desk, _wheel) = desk();
-        let far = desk.env.now() + Duration::from_secs(3600);
-        let (first, to_first) = desk.wait(far, None, ReplyCapacity::Answer);
-        let (second, to_second) = desk.wait(far, None, ReplyCapacity::Answer);
+        let (router, _timers) = router();
+        let far = router.env.now() + Duration::from_secs(3600);
+        let (first, to_first) = router.register(far, None, ReplyCapacity::Answer);
+        let (second, to_second) = router.register(far, None, ReplyCapacity::Answer);
         assert_eq!((&*to_first, &*to_second), ("_INBOX.x.0.0", "_INBOX.x.1.0"));
         drop(first);
-        desk.deliver(message(to_first));
+        router.deliver(message(to_first));
         for nonsense in ["_INBOX.x.1", "_INBOX.x.1.", "_INBOX.x.1.0.0", "_INBOX.y.1.0", "_INBOX.x.-1.0", "_INBOX.x.9.0"]
         {
-            desk.deliver(message(Subject::from_static(nonsense)));
+            router.deliver(message(Subject::from_static(nonsense)));
         }
-        assert_eq!(desk.counters.late.load(Relaxed), 7);
-        desk.deliver(message(to_second));
+        assert_eq!(router.counters.late.load(Relaxed), 7);
+        router.deliver(message(to_second));
         assert!(matches!(second.next().await, RequestEvent::Reply(_)));
-        let (_third, to_third) = desk.wait(far, None, ReplyCapacity::Answer);
+        let (_third, to_third) = router.register(far, None, ReplyCapacity::Answer);
         assert_eq!(&*to_third, "_INBOX.x.0.1");
     }
 
     #[tokio::test]
     async fn losing_the_connection_tells_everybody() {
-        let (desk, _wheel) = desk();
-        let mut link = desk.link.subscribe();
-        desk.first_connected();
+        let (router, _timers) = router();
+        let mut link = router.link.subscribe();
+        router.first_connected();
         assert_eq!(*link.borrow_and_update(), LinkState { up: true, losses: 0 });
-        let (waiting, _) = desk.wait(desk.env.now() + Duration::from_secs(3600), None, ReplyCapacity::Answer);
-        desk.lost();
-        assert!(matches!(waiting.next().await, RequestEvent::Failed));
-        desk.first_connected();
+        let (registration, _) =
+            router.register(router.env.now() + Duration::from_secs(3600), None, ReplyCapacity::Answer);
+        router.lost();
+        assert!(matches!(registration.next().await, RequestEvent::Failed));
+        router.first_connected();
         assert_eq!(*link.borrow_and_update(), LinkState { up: false, losses: 1 });
-        desk.connected();
+        router.connected();
         assert_eq!(*link.borrow_and_update(), LinkState { up: true, losses: 1 });
     }
 }

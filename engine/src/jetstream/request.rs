@@ -20,14 +20,14 @@ use super::flow::FlowPermit;
 use super::lame_duck::HeldRequests;
 use super::pending::{ReplyCapacity, RequestEvent};
 use super::reply_router::PendingRequest;
-use super::resend::RESEND;
+use super::resend::RESEND_AFTER;
 use crate::env::Instant;
 use crate::meter::CostMeter;
 
-/// The longest random wait that is added to [`RESEND`].
+/// The longest random wait that is added to [`RESEND_AFTER`].
 const RESEND_JITTER: Duration = Duration::from_millis(200);
 /// How long a write waits for a better reply after one that may be stale.
-const GRACE: Duration = Duration::from_millis(50);
+const BETTER_REPLY_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// A request.
 pub(super) struct OutgoingRequest<'a> {
@@ -62,12 +62,17 @@ impl OutgoingRequest<'_> {
 
     /// Whether the request can be sent twice. The client chooses the names of consumers, so creating or deleting one twice
     /// is safe.
-    fn repeats(&self) -> bool {
+    fn is_repeatable(&self) -> bool {
         self.is_read() || matches!(self.kind, RequestKind::ConsumerCreate | RequestKind::ConsumerDelete)
     }
 
-    pub(super) fn unknown(&self, doubt: InconclusiveReply) -> Unknown {
-        Unknown { op: self.op, resource: self.resource.into(), cause: doubt.cause, landing: doubt.landing }
+    pub(super) fn unknown(&self, inconclusive: InconclusiveReply) -> Unknown {
+        Unknown {
+            op: self.op,
+            resource: self.resource.into(),
+            cause: inconclusive.cause,
+            landing: inconclusive.landing,
+        }
     }
 
     /// Unknown, for a request that was not sent.
@@ -125,73 +130,82 @@ pub(super) fn status(message: &Message) -> Option<u16> {
 impl Jetstream {
     /// Sends a request, and waits for a reply that `judge` accepts. Repeatable requests are sent again until the deadline.
     /// The error then has the reason of the last failure. Other requests are sent once.
-    pub(super) fn exchange<T>(
+    pub(super) fn send_request<T>(
         &self,
-        call: OutgoingRequest<'_>,
+        request: OutgoingRequest<'_>,
         judge: impl Fn(&Message) -> ReplyVerdict<T>,
     ) -> impl Future<Output = Result<T, Unknown>> {
-        self.exchange_costly(call, Duration::ZERO, judge)
+        self.send_costly_request(request, Duration::ZERO, judge)
     }
 
-    /// The same for a request on which the broker may work for the time `work`. A resend would repeat that work.
-    pub(super) async fn exchange_costly<T>(
+    /// The same for a request on which the broker may work for `broker_time`. A resend would repeat that work.
+    pub(super) async fn send_costly_request<T>(
         &self,
-        mut call: OutgoingRequest<'_>,
-        work: Duration,
+        mut request: OutgoingRequest<'_>,
+        broker_time: Duration,
         judge: impl Fn(&Message) -> ReplyVerdict<T>,
     ) -> Result<T, Unknown> {
-        let mut permit = self.permit(&call).await?;
-        let (mut last_sent, (waiting, reply)) = loop {
-            let sent = call.repeats().then(|| self.env().now());
-            let pending =
-                self.desk().wait(call.by, sent.map(|sent| self.resend_after(sent + work)), ReplyCapacity::Answer);
-            if !self.desk().moves.holds(HeldRequests::Requests) {
-                break (sent, pending);
+        let mut permit = self.permit(&request).await?;
+        // A move to another server waits until no request is pending, so a held request must not stay registered.
+        let (mut last_sent, (registration, reply)) = loop {
+            let sent = request.is_repeatable().then(|| self.env().now());
+            let registered = self.router().register(
+                request.by,
+                sent.map(|sent| self.resend_after(sent + broker_time)),
+                ReplyCapacity::Answer,
+            );
+            if !self.router().moves.holds(HeldRequests::Requests) {
+                break (sent, registered);
             }
-            drop(pending);
-            Box::pin(self.released(HeldRequests::Requests, call.by)).await.map_err(|cause| call.unsent(cause))?;
+            drop(registered);
+            Box::pin(self.released(HeldRequests::Requests, request.by)).await.map_err(|cause| request.unsent(cause))?;
         };
         // Register first, then check the connection. A disconnect after the check then ends this request.
         if !self.connected() {
-            return Err(call.unsent(Cause::Disconnected));
+            return Err(request.unsent(Cause::Disconnected));
         }
-        let bytes = wire_len(&call.subject, call.headers.as_ref(), &call.payload) + reply.len();
-        let sent = call.message(reply.clone());
-        self.hand_over(&call, &waiting, sent).await?;
+        let bytes = wire_len(&request.subject, request.headers.as_ref(), &request.payload) + reply.len();
+        let message = request.message(reply.clone());
+        self.enqueue(&request, &registration, message).await?;
         let meter = CostMeter::request();
-        let counters = &self.desk().counters;
-        counters.request(call.kind);
+        let counters = &self.router().counters;
+        counters.request(request.kind);
         add(&counters.bytes_out, bytes);
         meter.sent(bytes);
         permit.sent(bytes);
-        waiting.turn().await;
-        let mut best = None;
+        registration.yield_once().await;
+        // The last reply that was not final. It is the result if no better one arrives.
+        let mut provisional = None;
         loop {
-            match waiting.next().await {
+            match registration.next().await {
                 RequestEvent::Reply(message) => {
                     meter.received(message.length);
                     permit.received(message.length);
                     match judge(&message) {
                         ReplyVerdict::Final(result) => {
                             if let Some(sent) = last_sent {
-                                self.record_reply(call.stream(), sent);
+                                self.record_reply(request.stream(), sent);
                             }
-                            return self
-                                .told(&call, &message, result)
-                                .inspect(|_| permit.answered())
-                                .inspect_err(|unknown| permit.failed(&unknown.cause));
+                            let result = self.log_inconclusive(&request, &message, result);
+                            match &result {
+                                Ok(_) => permit.answered(),
+                                Err(unknown) => permit.failed(&unknown.cause),
+                            }
+                            return result;
                         }
-                        ReplyVerdict::Wait(result) => best = Some(self.told(&call, &message, result)),
+                        ReplyVerdict::Wait(result) => {
+                            provisional = Some(self.log_inconclusive(&request, &message, result))
+                        }
                     }
-                    if !call.repeats() {
-                        waiting.end_by(self.env().now() + self.distance().allow(GRACE, 1));
+                    if !request.is_repeatable() {
+                        registration.end_by(self.env().now() + self.distance().allow(BETTER_REPLY_TIMEOUT, 1));
                     }
                 }
                 RequestEvent::Resend => {
                     let now = self.env().now();
                     // Skip the resend if the connection's queue is full.
-                    if self.take_resend(call.stream())
-                        && self.client().publish_message(call.message(reply.clone())).now_or_never().is_some()
+                    if self.take_resend(request.stream())
+                        && self.client().publish_message(request.message(reply.clone())).now_or_never().is_some()
                     {
                         add(&counters.resends, 1);
                         add(&counters.bytes_out, bytes);
@@ -199,24 +213,24 @@ impl Jetstream {
                         meter.sent(bytes);
                         permit.sent(bytes);
                         last_sent = Some(now);
-                        waiting.resend_at(self.resend_after(now + work));
+                        registration.resend_at(self.resend_after(now + broker_time));
                     } else {
                         // The jitter gives every pending request a chance at the next resend.
-                        waiting.resend_at(now + RESEND / 2 + self.env().jitter(RESEND));
+                        registration.resend_at(now + RESEND_AFTER / 2 + self.env().jitter(RESEND_AFTER));
                     }
                 }
                 RequestEvent::Expired => {
                     permit.failed(&Cause::Timeout);
-                    return best.unwrap_or_else(|| {
+                    return provisional.unwrap_or_else(|| {
                         add(&counters.timeouts, 1);
                         permit.timed_out();
-                        Err(call.unanswered(Cause::Timeout))
+                        Err(request.unanswered(Cause::Timeout))
                     });
                 }
                 RequestEvent::Failed => {
-                    return match best {
-                        Some(answer) if !call.repeats() => answer,
-                        _ => Err(call.unanswered(Cause::Disconnected)),
+                    return match provisional {
+                        Some(answer) if !request.is_repeatable() => answer,
+                        _ => Err(request.unanswered(Cause::Disconnected)),
                     };
                 }
             }
@@ -224,36 +238,36 @@ impl Jetstream {
     }
 
     fn resend_after(&self, sent: Instant) -> Instant {
-        sent + self.flow().patience(RESEND) + self.env().jitter(RESEND_JITTER)
+        sent + self.flow().patience(RESEND_AFTER) + self.env().jitter(RESEND_JITTER)
     }
 
     /// Waits until the request may be sent. The wait counts against the deadline.
-    pub(super) async fn permit(&self, call: &OutgoingRequest<'_>) -> Result<FlowPermit<'_>, Unknown> {
-        let permit = self.flow().permit(call.stream(), call.kind, call.payload.len(), call.by).await;
-        permit.map_err(|cause| call.unsent(cause))
+    pub(super) async fn permit(&self, request: &OutgoingRequest<'_>) -> Result<FlowPermit<'_>, Unknown> {
+        let permit = self.flow().permit(request.stream(), request.kind, request.payload.len(), request.by).await;
+        permit.map_err(|cause| request.unsent(cause))
     }
 
     /// Queues a message on the connection. Nothing is sent before that.
-    pub(super) fn hand_over(
+    pub(super) fn enqueue(
         &self,
-        call: &OutgoingRequest<'_>,
-        waiting: &PendingRequest<'_>,
+        request: &OutgoingRequest<'_>,
+        registration: &PendingRequest<'_>,
         message: OutboundMessage,
     ) -> impl Future<Output = Result<(), Unknown>> {
         // This large future usually ends at its first poll. In a box, it takes no memory while the reply is awaited.
-        let mut handing = Box::pin(self.client().publish_message(message));
+        let mut publishing = Box::pin(self.client().publish_message(message));
         poll_fn(move |context| {
             loop {
-                if let Poll::Ready(result) = handing.as_mut().poll(context) {
-                    return Poll::Ready(result.map_err(|error| call.unsent(unsendable(&error))));
+                if let Poll::Ready(result) = publishing.as_mut().poll(context) {
+                    return Poll::Ready(result.map_err(|error| request.unsent(cause_of_publish_error(&error))));
                 }
-                return match waiting.poll(context) {
+                return match registration.poll(context) {
                     Poll::Pending => Poll::Pending,
-                    Poll::Ready(RequestEvent::Expired) => Poll::Ready(Err(call.unsent(Cause::Timeout))),
-                    Poll::Ready(RequestEvent::Failed) => Poll::Ready(Err(call.unsent(Cause::Disconnected))),
+                    Poll::Ready(RequestEvent::Expired) => Poll::Ready(Err(request.unsent(Cause::Timeout))),
+                    Poll::Ready(RequestEvent::Failed) => Poll::Ready(Err(request.unsent(Cause::Disconnected))),
                     // The timer fires only once, and the first send is still waiting.
                     Poll::Ready(RequestEvent::Resend) => {
-                        waiting.resend_at(self.resend_after(self.env().now()));
+                        registration.resend_at(self.resend_after(self.env().now()));
                         continue;
                     }
                     Poll::Ready(RequestEvent::Reply(_)) => continue,
@@ -263,25 +277,25 @@ impl Jetstream {
     }
 
     /// Logs the server's text for an unknown. The text does not influence the result.
-    fn told<T>(
+    fn log_inconclusive<T>(
         &self,
-        call: &OutgoingRequest<'_>,
+        request: &OutgoingRequest<'_>,
         message: &Message,
         result: Result<T, InconclusiveReply>,
     ) -> Result<T, Unknown> {
-        result.map_err(|doubt| {
-            let unknown = call.unknown(doubt);
+        result.map_err(|inconclusive| {
+            let unknown = request.unknown(inconclusive);
             let words = &message.payload[..message.payload.len().min(300)];
             tracing::debug!(%unknown, reply = %words.escape_ascii(), "answer_refused");
-            if call.kind == RequestKind::Publish {
-                self.desk().refusals.note(call.stream(), &message.payload, self.env().now());
+            if request.kind == RequestKind::Publish {
+                self.router().refusals.note(request.stream(), &message.payload, self.env().now());
             }
             unknown
         })
     }
 }
 
-fn unsendable(error: &async_nats::client::PublishError) -> Cause {
+fn cause_of_publish_error(error: &async_nats::client::PublishError) -> Cause {
     use async_nats::client::PublishErrorKind::{InvalidSubject, MaxPayloadExceeded, Send};
     match error.kind() {
         Send => Cause::Disconnected,

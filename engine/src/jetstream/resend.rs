@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::env::Instant;
 
 /// The shortest silence before a resend. A reply within this time is fast.
-pub(super) const RESEND: Duration = Duration::from_millis(100);
+pub(super) const RESEND_AFTER: Duration = Duration::from_millis(100);
 
 /// How many resends a fast reply earns. With more than one, the pending requests follow quickly after an election.
 const EARNED_PER_REPLY: u32 = 2;
@@ -20,7 +20,7 @@ const EARNED_PER_REPLY: u32 = 2;
 const STREAM_BURST: u32 = 8;
 
 /// The mean time between shared resends. It matches the mean interval of one pending request.
-const SHARED_EVERY: Duration = Duration::from_millis(200);
+const SHARED_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The most shared resends at once.
 const SHARED_BURST: u32 = 16;
@@ -54,9 +54,10 @@ impl ResendLimit {
             *own = StreamResends { spent: own.spent + 1, last: now };
             return true;
         }
+        // The shared resends are a token bucket, stored as the time at which it is full again.
         let burst = if now.since(own.last) >= STARVED_AFTER { SHARED_BURST * 2 } else { SHARED_BURST };
-        let restored_at = self.restored_at.map_or(now, |at| at.max(now)) + SHARED_EVERY;
-        let is_available = restored_at <= now + SHARED_EVERY * burst;
+        let restored_at = self.restored_at.map_or(now, |at| at.max(now)) + SHARED_INTERVAL;
+        let is_available = restored_at <= now + SHARED_INTERVAL * burst;
         if is_available {
             self.restored_at = Some(restored_at);
             own.last = now;
@@ -66,7 +67,7 @@ impl ResendLimit {
 
     /// Records a usable reply, which arrived `took` after the last send of its request.
     pub(super) fn record_reply(&mut self, stream: &str, took: Duration) {
-        if took < RESEND
+        if took < RESEND_AFTER
             && let Some(own) = self.streams.get_mut(stream)
         {
             own.spent = own.spent.saturating_sub(EARNED_PER_REPLY);
@@ -85,7 +86,8 @@ mod tests {
 
     #[tokio::test]
     async fn resends_of_silent_streams_share_five_a_second() {
-        let (mut limit, now) = (ResendLimit::default(), Env::seeded(1).now());
+        let mut limit = ResendLimit::default();
+        let now = Env::seeded(1).now();
         let mut after = |seconds| ["a", "b"].map(|name| take_all(&mut limit, name, now + Duration::from_secs(seconds)));
         assert_eq!(after(0), [8 + 16, 8], "one stream cannot spend the resends of another");
         assert_eq!(after(1), [5, 1], "the starved stream borrows one");
@@ -95,7 +97,8 @@ mod tests {
 
     #[tokio::test]
     async fn resends_are_earned_only_by_fast_replies_of_the_same_stream() {
-        let (mut limit, now) = (ResendLimit::default(), Env::seeded(1).now());
+        let mut limit = ResendLimit::default();
+        let now = Env::seeded(1).now();
         take_all(&mut limit, "a", now);
         for (stream, took_ms, replies, earned) in [("a", 100, 9, 0), ("b", 1, 9, 0), ("a", 99, 1, 2), ("a", 1, 9, 8)] {
             (0..replies).for_each(|_| limit.record_reply(stream, Duration::from_millis(took_ms)));

@@ -9,7 +9,7 @@ use async_nats::{Client, ConnectOptions, ReconnectToServer, Server, ServerAddr, 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::connection::SPREAD;
+use super::connection::RECONNECT_SPREAD;
 use crate::env::Env;
 
 /// How long all writes to a bucket, or all reads, fail before a client leaves its server. An election takes up to 9 s.
@@ -19,7 +19,7 @@ pub(super) const STALLED_AFTER: Duration = Duration::from_secs(10);
 const SLOWDOWN_MAX: usize = 8;
 
 /// The library has no event for an announcement. Looking at the last one sends nothing.
-const REMEMBER_EVERY: Duration = Duration::from_secs(1);
+const ANNOUNCEMENT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often a client dials to leave one server. Its addresses may include several names of that server.
 const LEAVING_DIALS_MAX: usize = 4;
@@ -58,7 +58,9 @@ impl RoamingServers {
                     // The library's own choice includes the announced servers.
                     (RoamingServers::Listed, _) => return None,
                     (RoamingServers::Members, _) if is_dropped() => Some(Duration::MAX),
-                    (RoamingServers::Members, _) => Some(env.jitter(SPREAD * failed_rounds.min(SLOWDOWN_MAX) as u32)),
+                    (RoamingServers::Members, _) => {
+                        Some(env.jitter(RECONNECT_SPREAD * failed_rounds.min(SLOWDOWN_MAX) as u32))
+                    }
                 };
                 Some(ReconnectToServer { addr: pool[index].addr.clone(), delay })
             });
@@ -71,7 +73,9 @@ impl RoamingServers {
         let leave = leave_stalled(&env, &client, &stalled);
         match self {
             RoamingServers::Listed => leave.await,
-            RoamingServers::Members => _ = tokio::join!(leave, remember_members(&env, &client, addresses)),
+            RoamingServers::Members => {
+                tokio::join!(leave, remember_members(&env, &client, addresses));
+            }
         }
     }
 }
@@ -90,15 +94,19 @@ struct DialCount {
     next: usize,
     failed: usize,
     /// The ids of the server and the client in the last connection.
-    connection: (String, u64),
+    server_id: String,
+    client_id: u64,
 }
 
 impl DialCount {
+    /// The next dial, after the `last` greeting of a server. `None` without addresses.
     fn choose(&mut self, addresses: usize, last: ServerInfo) -> Option<DialAttempt> {
-        let connection = (last.server_id, last.client_id);
-        self.failed = if connection == self.connection { self.failed + 1 } else { 0 };
+        // Only a successful dial brings a new greeting.
+        let has_failed = last.server_id == self.server_id && last.client_id == self.client_id;
+        self.failed = if has_failed { self.failed + 1 } else { 0 };
         self.next = self.next.wrapping_add(1);
-        self.connection = connection;
+        self.server_id = last.server_id;
+        self.client_id = last.client_id;
         let failed_rounds = self.failed.checked_div(addresses)?;
         Some(DialAttempt { index: self.next % addresses, failed_rounds })
     }
@@ -117,7 +125,7 @@ async fn remember_members(env: &Env, client: &Client, mut members: Vec<ServerAdd
                 return;
             }
         }
-        env.sleep(REMEMBER_EVERY).await;
+        env.sleep(ANNOUNCEMENT_POLL_INTERVAL).await;
     }
 }
 

@@ -15,6 +15,21 @@ use super::counters::RequestKind;
 use super::request::{OutgoingRequest, status};
 use crate::env::Instant;
 
+/// A request of the stream API, as the counters, the broker and the errors name it.
+struct StreamOperation {
+    kind: RequestKind,
+    verb: ApiVerb,
+    op: &'static str,
+}
+
+const PURGE: StreamOperation = StreamOperation { kind: RequestKind::Purge, verb: ApiVerb::Purge, op: "purge" };
+const CREATE: StreamOperation =
+    StreamOperation { kind: RequestKind::StreamCreate, verb: ApiVerb::Create, op: "create stream" };
+const UPDATE: StreamOperation =
+    StreamOperation { kind: RequestKind::StreamUpdate, verb: ApiVerb::Update, op: "update stream" };
+const DELETE: StreamOperation =
+    StreamOperation { kind: RequestKind::StreamDelete, verb: ApiVerb::Delete, op: "delete stream" };
+
 impl Jetstream {
     /// Deletes the messages that match `filter`, up to and including revision `through`, or all. Returns how many. In a
     /// cluster this needs a quorum, even when nothing matches.
@@ -22,11 +37,8 @@ impl Jetstream {
     /// # Errors
     /// Unknown if there is no reply from a leader.
     pub async fn purge(&self, stream: &str, filter: &str, through: Option<u64>, by: Instant) -> Result<u64, Unknown> {
-        let body = self.desk().carve(|into| requests::purge(into, filter, through));
-        self.change((RequestKind::Purge, ApiVerb::Purge, "purge"), stream, body, by, |message| {
-            verdict::purge(status(message), &message.payload)
-        })
-        .await
+        let body = self.router().write_to_block(|into| requests::purge(into, filter, through));
+        self.send_operation(PURGE, stream, body, by, |message| verdict::purge(status(message), &message.payload)).await
     }
 
     /// Creates a stream. An existing stream with the same configuration counts as created. One with another configuration
@@ -36,7 +48,7 @@ impl Jetstream {
     /// Unknown if there is no reply, or the broker refuses; the log has the broker's text.
     pub async fn create_stream(&self, config: &StreamConfig, by: Instant) -> Result<StreamCreation, Unknown> {
         let body = requests::stream_config(config).into();
-        self.change((RequestKind::StreamCreate, ApiVerb::Create, "create stream"), &config.name, body, by, |message| {
+        self.send_operation(CREATE, &config.name, body, by, |message| {
             verdict::create(status(message), &message.payload)
         })
         .await
@@ -48,7 +60,7 @@ impl Jetstream {
     /// As [`Jetstream::create_stream`].
     pub async fn update_stream(&self, config: &StreamConfig, by: Instant) -> Result<(), Unknown> {
         let body = requests::stream_config(config).into();
-        self.change((RequestKind::StreamUpdate, ApiVerb::Update, "update stream"), &config.name, body, by, |message| {
+        self.send_operation(UPDATE, &config.name, body, by, |message| {
             verdict::update(status(message), &message.payload)
         })
         .await
@@ -60,7 +72,7 @@ impl Jetstream {
         config: &StreamConfig,
         by: Instant,
     ) -> Result<Option<LastingRefusal>, Unknown> {
-        self.configure((RequestKind::StreamCreate, ApiVerb::Create, "create stream"), config, by, verdict::create).await
+        self.configure(CREATE, config, by, verdict::create).await
     }
 
     /// As [`Jetstream::update_stream`], but returns a refusal that lasts.
@@ -69,12 +81,12 @@ impl Jetstream {
         config: &StreamConfig,
         by: Instant,
     ) -> Result<Option<LastingRefusal>, Unknown> {
-        self.configure((RequestKind::StreamUpdate, ApiVerb::Update, "update stream"), config, by, verdict::update).await
+        self.configure(UPDATE, config, by, verdict::update).await
     }
 
     async fn configure<T>(
         &self,
-        what: (RequestKind, ApiVerb, &'static str),
+        operation: StreamOperation,
         config: &StreamConfig,
         by: Instant,
         judge: fn(Option<u16>, &[u8]) -> ReplyVerdict<T>,
@@ -86,7 +98,7 @@ impl Jetstream {
                 None => ReplyVerdict::Wait(result.map(|_| None)),
             },
         };
-        self.change(what, &config.name, requests::stream_config(config).into(), by, judge).await
+        self.send_operation(operation, &config.name, requests::stream_config(config).into(), by, judge).await
     }
 
     /// Deletes a stream and its data. Returns whether it existed.
@@ -95,28 +107,24 @@ impl Jetstream {
     /// As [`Jetstream::purge`].
     pub async fn delete_stream(&self, stream: &str, by: Instant) -> Result<bool, Unknown> {
         let deleted = self
-            .change(
-                (RequestKind::StreamDelete, ApiVerb::Delete, "delete stream"),
-                stream,
-                Bytes::new(),
-                by,
-                |message| verdict::delete_stream(status(message), &message.payload),
-            )
+            .send_operation(DELETE, stream, Bytes::new(), by, |message| {
+                verdict::delete_stream(status(message), &message.payload)
+            })
             .await?;
         self.forget(stream);
         Ok(deleted)
     }
 
-    async fn change<T>(
+    async fn send_operation<T>(
         &self,
-        (kind, verb, op): (RequestKind, ApiVerb, &'static str),
+        StreamOperation { kind, verb, op }: StreamOperation,
         stream: &str,
         payload: Bytes,
         by: Instant,
         judge: impl Fn(&Message) -> ReplyVerdict<T>,
     ) -> Result<T, Unknown> {
         let subject = self.subject(op, stream, |into| requests::stream_subject(into, verb, stream))?;
-        let call = OutgoingRequest { kind, op, resource: stream, subject, headers: None, payload, by };
-        self.exchange(call, judge).await
+        let request = OutgoingRequest { kind, op, resource: stream, subject, headers: None, payload, by };
+        self.send_request(request, judge).await
     }
 }

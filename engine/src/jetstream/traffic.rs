@@ -26,27 +26,41 @@ pub struct BucketTraffic {
 
 /// The counters of one bucket.
 #[derive(Default)]
-pub(crate) struct TrafficCounters([[AtomicU64; 4]; KINDS.len()]);
+pub(crate) struct TrafficCounters([KindCounters; KINDS.len()]);
+
+/// The counters of one kind of request, with the fields of [`BucketTraffic`].
+#[derive(Default)]
+struct KindCounters {
+    requests: AtomicU64,
+    replies: AtomicU64,
+    bytes_out: AtomicU64,
+    bytes_in: AtomicU64,
+}
 
 impl TrafficCounters {
     pub(crate) fn sent(&self, kind: RequestKind, bytes: usize) {
-        let [requests, _, bytes_out, _] = &self.0[kind as usize];
-        add(requests, 1);
-        add(bytes_out, bytes);
+        let counters = &self.0[kind as usize];
+        add(&counters.requests, 1);
+        add(&counters.bytes_out, bytes);
     }
 
     pub(crate) fn received(&self, kind: RequestKind, bytes: usize) {
-        let [_, replies, _, bytes_in] = &self.0[kind as usize];
-        add(replies, 1);
-        add(bytes_in, bytes);
+        let counters = &self.0[kind as usize];
+        add(&counters.replies, 1);
+        add(&counters.bytes_in, bytes);
     }
 
     /// The kinds that have traffic.
     pub(super) fn rows<'a>(&'a self, bucket: &'a str) -> impl Iterator<Item = BucketTraffic> + 'a {
         KINDS.into_iter().zip(&self.0).filter_map(move |(kind, counters)| {
-            let [requests, replies, bytes_out, bytes_in] = counters.each_ref().map(|counter| counter.load(Relaxed));
-            let row = || BucketTraffic { bucket: bucket.to_owned(), kind, requests, replies, bytes_out, bytes_in };
-            (requests + replies > 0).then(row)
+            let requests = counters.requests.load(Relaxed);
+            let replies = counters.replies.load(Relaxed);
+            if requests + replies == 0 {
+                return None;
+            }
+            let bytes_out = counters.bytes_out.load(Relaxed);
+            let bytes_in = counters.bytes_in.load(Relaxed);
+            Some(BucketTraffic { bucket: bucket.to_owned(), kind, requests, replies, bytes_out, bytes_in })
         })
     }
 }

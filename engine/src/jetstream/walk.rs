@@ -10,7 +10,7 @@ use coordproto::jetstream::verdict::{InconclusiveReply, ReplyVerdict};
 use futures_util::FutureExt;
 use futures_util::future::{OptionFuture, try_join_all};
 
-use super::batch_get::{StreamRecord, pairs};
+use super::batch_get::{StreamRecord, header_pairs};
 use super::connection::Jetstream;
 use super::counters::RequestKind;
 use super::request::{OutgoingRequest, status};
@@ -19,12 +19,12 @@ use crate::env::Instant;
 const OP: &str = "read by sequence";
 
 /// How many ranges are read at once. Their replies of up to 1 MiB must fit the broker's 64 MiB for a connection.
-const RANGES: usize = 48;
+const CONCURRENT_RANGES: usize = 48;
 
-/// The records that a range should have. Its reading stops at `EXCESS` times as many, or as many bytes.
+/// The records that a range should have. Its reading stops at `RANGE_EXCESS_FACTOR` times as many, or as many bytes.
 const RANGE_RECORDS: usize = 24;
-const RANGE_BYTES: usize = DRAIN_BYTES / RANGES;
-const EXCESS: usize = 4;
+const RANGE_BYTES: usize = DRAIN_BYTES / CONCURRENT_RANGES;
+const RANGE_EXCESS_FACTOR: usize = 4;
 
 /// How many records give the first estimate of their distance and size.
 const FIRST_RECORDS: usize = 5;
@@ -33,17 +33,18 @@ const FIRST_RECORDS: usize = 5;
 const FIRST_ATTEMPTS: usize = 8;
 
 impl Jetstream {
-    /// About `most` records after sequence `after`, in their order and with none left out. Each may come from another replica.
+    /// About `max_records` records after sequence `after`, in their order and with none left out. Each may come from another replica.
     /// At `by`, it ends with the records that it has.
     pub(crate) async fn walk(
         &self,
         stream: &str,
         after: u64,
-        most: usize,
+        max_records: usize,
         by: Instant,
     ) -> Result<Vec<StreamRecord>, Unknown> {
         let subject = self.subject(OP, stream, |into| requests::stream_subject(into, ApiVerb::DirectGet, stream))?;
-        walk(after, |read| read < most && self.env().now() < by, |after| self.next_one(stream, &subject, after)).await
+        walk(after, |read| read < max_records && self.env().now() < by, |after| self.next_one(stream, &subject, after))
+            .await
     }
 
     /// The first records after sequence `after`, with none left out. It asks for each sequence up to `last` at once.
@@ -54,8 +55,8 @@ impl Jetstream {
     }
 
     async fn next_one(&self, stream: &str, subject: &Subject, after: u64) -> Result<Option<StreamRecord>, Unknown> {
-        let payload = self.desk().carve(|into| requests::next_one(into, after));
-        let call = OutgoingRequest {
+        let payload = self.router().write_to_block(|into| requests::next_one(into, after));
+        let request = OutgoingRequest {
             kind: RequestKind::Direct,
             op: OP,
             resource: stream,
@@ -65,7 +66,7 @@ impl Jetstream {
             by: self.deadline(),
         };
         let judge = |message: &Message| {
-            let headers = message.headers.as_ref().into_iter().flat_map(pairs);
+            let headers = message.headers.as_ref().into_iter().flat_map(header_pairs);
             let record = |DirectRecord { subject, revision, time, marker, .. }: DirectRecord<'_>| StreamRecord {
                 subject: subject.into(),
                 revision,
@@ -78,7 +79,7 @@ impl Jetstream {
                 Err(cause) => ReplyVerdict::Wait(Err(InconclusiveReply { cause, landing: Landing::Settled })),
             }
         };
-        self.exchange(call, judge).await
+        self.send_request(request, judge).await
     }
 }
 
@@ -93,21 +94,22 @@ fn chain(after: u64, replies: Vec<Option<StreamRecord>>) -> Vec<StreamRecord> {
     records
 }
 
-fn bytes(records: &[StreamRecord]) -> usize {
+fn size_of_records(records: &[StreamRecord]) -> usize {
     records.iter().map(|record| record.subject.len() + record.value.len()).sum()
 }
 
 /// Follows the records from `after` to the first one at `end` or beyond. It may stop earlier.
 async fn read_range<F>(
-    [mut after, end]: [u64; 2],
-    most: usize,
+    mut after: u64,
+    end: u64,
+    max_records: usize,
     next: &impl Fn(u64) -> F,
 ) -> Result<Vec<StreamRecord>, Unknown>
 where
     F: Future<Output = Result<Option<StreamRecord>, Unknown>>,
 {
     let mut records = Vec::new();
-    while after < end && records.len() < most && bytes(&records) < RANGE_BYTES * EXCESS {
+    while after < end && records.len() < max_records && size_of_records(&records) < RANGE_BYTES * RANGE_EXCESS_FACTOR {
         let Some(record) = next(after).await? else { break };
         after = record.revision;
         records.push(record);
@@ -117,12 +119,16 @@ where
 
 /// How many sequences a range should have, if its records are like these.
 fn range_width(recent: &[StreamRecord]) -> u64 {
-    let mut distances = Vec::from_iter(recent.windows(2).map(|two| two[1].revision - two[0].revision));
+    let mut distances = Vec::from_iter(recent.windows(2).map(|pair| pair[1].revision - pair[0].revision));
     distances.sort_unstable();
-    let records = (RANGE_BYTES * recent.len() / bytes(recent).max(1)).clamp(1, RANGE_RECORDS);
+    let records = (RANGE_BYTES * recent.len() / size_of_records(recent).max(1)).clamp(1, RANGE_RECORDS);
     distances.get(distances.len() / 2).map_or(1, |median| median.saturating_mul(records as u64))
 }
 
+/// Reads a page in rounds. `next` returns the record after a sequence, and `wants_more` gets the number of records so far.
+///
+/// Each request needs the revision of the record before it, so a single chain would take one round trip for each record. A round
+/// therefore cuts the next sequences into ranges, and follows a chain in each. The previous round gives the width of the ranges.
 async fn walk<F>(
     after: u64,
     wants_more: impl Fn(usize) -> bool,
@@ -132,32 +138,35 @@ where
     F: Future<Output = Result<Option<StreamRecord>, Unknown>>,
 {
     let mut page = Vec::new();
-    let mut earlier = 0;
+    // Where the records of the latest round begin in the page.
+    let mut round_start = 0;
     for _ in 0..FIRST_ATTEMPTS {
-        page = read_range([after, u64::MAX], FIRST_RECORDS, &next).await?;
+        page = read_range(after, u64::MAX, FIRST_RECORDS, &next).await?;
         if !page.is_empty() {
             break;
         }
     }
     // Under overload, flow control sends one request at a time. A page then ends early.
-    let in_time = |after| OptionFuture::from(wants_more(0).then(|| next(after))).map(|read| read.unwrap_or(Ok(None)));
-    while let [.., last] = &page[earlier..]
+    let next_if_in_time =
+        |after| OptionFuture::from(wants_more(0).then(|| next(after))).map(|read| read.unwrap_or(Ok(None)));
+    while let [.., last] = &page[round_start..]
         && wants_more(page.len())
-        && bytes(&page) < DRAIN_BYTES / 2
+        && size_of_records(&page) < DRAIN_BYTES / 2
     {
-        let recent = &page[earlier.saturating_sub(1)..];
+        let recent = &page[round_start.saturating_sub(1)..];
         let from = last.revision;
         let width = range_width(recent);
-        let ranges = (DRAIN_BYTES * recent.len() / bytes(recent).max(1)).clamp(1, RANGES) as u64;
+        let ranges = (DRAIN_BYTES * recent.len() / size_of_records(recent).max(1)).clamp(1, CONCURRENT_RANGES) as u64;
         let start = |range: u64| from.saturating_add(width.saturating_mul(range));
-        let reads =
-            (0..ranges).map(|range| read_range([start(range), start(range + 1)], RANGE_RECORDS * EXCESS, &in_time));
+        let reads = (0..ranges).map(|range| {
+            read_range(start(range), start(range + 1), RANGE_RECORDS * RANGE_EXCESS_FACTOR, &next_if_in_time)
+        });
         let read = try_join_all(Vec::from_iter(reads)).await?;
         let mut reached = from;
-        earlier = page.len();
+        round_start = page.len();
         for (range, records) in (0..).zip(read) {
             // After a range that stopped early, the next one would leave a gap.
-            if reached < start(range) || bytes(&page) >= DRAIN_BYTES {
+            if reached < start(range) || size_of_records(&page) >= DRAIN_BYTES {
                 break;
             }
             page.extend(records.into_iter().filter(|record| record.revision > reached));
@@ -177,7 +186,9 @@ mod tests {
 
     /// Reads all pages, and returns the requests for each record. Every `stale`th request meets a replica without records.
     async fn requests(stored: &[u64], size: usize, stale: usize) -> f64 {
-        let (value, asked, mut read) = (Bytes::from(vec![0; size]), Cell::new(0_usize), Vec::new());
+        let value = Bytes::from(vec![0; size]);
+        let asked = Cell::new(0_usize);
+        let mut read = Vec::new();
         let next = |after| {
             asked.set(asked.get() + 1);
             let found =
@@ -193,7 +204,7 @@ mod tests {
         };
         while read.last() != stored.last() {
             let page = walk(read.last().copied().unwrap_or(0), |read| read < 1000, next).await.unwrap();
-            assert!(!page.is_empty() && bytes(&page) <= DRAIN_BYTES * 3 / 2);
+            assert!(!page.is_empty() && size_of_records(&page) <= DRAIN_BYTES * 3 / 2);
             read.extend(page.iter().map(|record| record.revision));
         }
         assert_eq!(read, stored);

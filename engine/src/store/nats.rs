@@ -2,10 +2,13 @@
 //!
 //! Reads of one key go to the stream's leader. A scan uses an ephemeral consumer, and [`Bucket::read_batch`] is a batched direct get.
 //!
+//! This file has the requests of an open bucket, and `opening.rs` opens or creates one.
+//!
 //! Uses [`crate::jetstream`]. Tests: `tests/tests/contract.rs`.
 
 mod index;
 mod loss;
+mod opening;
 mod page;
 mod refusal;
 mod scan;
@@ -23,14 +26,12 @@ use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::jetstream as api;
 use coordproto::jetstream::ages::{BucketAges, change_age};
 use coordproto::jetstream::info::ReplicaState;
-use coordproto::jetstream::lasting::{LastingRefusal, NO_JETSTREAM, NOT_CLUSTERED};
 use coordproto::jetstream::requests::{StorageType, StreamConfig};
 use coordproto::key::{Key, KeyFilter};
 use coordproto::listing::{
     FullScan, KEYS_MAX, KeyIndex, KeyVersion, StreamHead, StreamOrigin, StreamState, StreamTail,
 };
 use coordproto::record::token_base::{LeaderTerm, TermState};
-use coordproto::slot::{EPOCHS, Slot};
 use futures_util::future::{Either, TryFutureExt, select};
 use futures_util::stream::BoxStream;
 use tokio::sync::Semaphore;
@@ -41,26 +42,16 @@ pub use self::refusal::SettingNames;
 pub use self::scan::NatsPass;
 pub use self::size::BucketSize;
 use super::listing::key_scan::CONSUMER_DELETE_TIMEOUT;
-use super::opening::check_stream;
 use super::{
-    BatchRead, Bucket, BucketNotes, BucketSpec, IncomingRequest, NewestVersion, OpenError, ReplicaSnapshot, ScanValues,
-    SendReply, Store, WriteCondition, WriteContent, check_size, check_value,
+    BatchRead, Bucket, BucketNotes, IncomingRequest, NewestVersion, ReplicaSnapshot, ScanValues, SendReply,
+    WriteCondition, WriteContent, check_size, check_value,
 };
-use crate::backoff::Backoff;
-use crate::broadcast::{Broadcast, domain_token};
-use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::failover;
-use crate::jetstream::{self, BatchGet, Jetstream, MarkerKind, StreamRecord};
-
-/// How long opening a bucket may take. A new cluster must first elect leaders.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::jetstream::{self, BatchGet, Jetstream, MarkerKind, RecordBatch, StreamRecord};
 
 /// How many streams all handles to a store create at once.
 const CONCURRENT_CREATIONS: usize = 4;
-
-/// A key that is never written: no name escapes to it.
-const PROBE_KEY: &str = "=probe";
 
 const STREAM_NOT_FOUND: Cause = Cause::Unavailable { code: 404, err_code: 10059 };
 
@@ -117,14 +108,6 @@ impl NatsStore {
         NatsStore { setting_names, ..self }
     }
 
-    fn domain(&self) -> Option<&str> {
-        self.domain.get()?.as_deref()
-    }
-
-    fn may_create(&self, spec: &BucketSpec) -> bool {
-        self.foreign_prefix.as_ref().is_none_or(|start| !spec.name.starts_with(&**start))
-    }
-
     /// The connection.
     pub fn jetstream(&self) -> &Jetstream {
         &self.jetstream
@@ -136,129 +119,6 @@ impl NatsStore {
     /// Unknown.
     pub async fn delete(&self, bucket: &str) -> Result<bool, Unknown> {
         self.jetstream.delete_stream(&stream_of(bucket), self.jetstream.deadline()).await
-    }
-
-    /// Opens a bucket as it is, without a write and without checking its settings. `None` if there is no such bucket.
-    pub(crate) async fn open_existing(&self, name: &str) -> Result<Option<NatsBucket>, Unknown> {
-        let Some(info) = self.jetstream.info(&stream_of(name), None, self.jetstream.deadline()).await? else {
-            return Ok(None);
-        };
-        let config = info.config().map_err(|garbage| Unknown::settled("open", name, garbage.into()))?;
-        self.bucket(name, &config, &info).map(Some)
-    }
-
-    fn bucket(&self, name: &str, config: &StreamConfig, info: &api::StreamInfo) -> Result<NatsBucket, Unknown> {
-        let domain = info.domain().map_err(|garbage| Unknown::settled("open", name, garbage.into()))?;
-        self.domain.get_or_init(|| domain);
-        let mut notes = BucketNotes::new(self.jetstream.env());
-        notes.distance = self.jetstream.distance().clone();
-        notes.set_records(info.messages);
-        notes.set_ages(info.ages(), info.last_seq);
-        Ok(NatsBucket {
-            jetstream: self.jetstream.clone(),
-            name: name.into(),
-            stream: stream_of(name).into(),
-            prefix: format!("$KV.{name}.").into(),
-            process_prefix: format!("_CREWLET.{name}.{}", domain_token(self.domain())).into(),
-            age: age_of(config),
-            replicas: u8::try_from(config.replicas).unwrap_or(u8::MAX),
-            keeps_one_revision: config.max_msgs_per_subject == 1,
-            reads_by_sequence: config.max_msgs_per_subject == 1 && config.allow_direct,
-            notes: Arc::new(notes),
-            is_checking_rollback: Arc::default(),
-            size: Arc::default(),
-            loss: Arc::new(LossWatch::new(self.jetstream.losses())),
-        })
-    }
-
-    /// Creates a bucket's stream if it does not exist, and waits until writes from this connection reach it. Returns the
-    /// stream's configuration and description.
-    async fn open_or_create_stream(&self, spec: &BucketSpec) -> Result<(StreamConfig, api::StreamInfo), OpenError> {
-        let js = &self.jetstream;
-        let env = self.jetstream.env();
-        let stream = stream_of(&spec.name);
-        let until = env.now() + OPEN_TIMEOUT;
-        let longest = Duration::from_millis(if self.may_create(spec) { 320 } else { 3000 });
-        let mut retry = Backoff::new(longest / 32, longest);
-        let mut refused = None;
-        loop {
-            // A refusal or a missing reply is not final: the next read of the stream decides.
-            let unknown = match js.info(&stream, None, js.deadline().min(until)).await {
-                Ok(Some(info)) => match self.check_writes_reach_leader(&spec.name, js.deadline().min(until)).await {
-                    Ok(()) => {
-                        let found = info.config().map(|config| (config, info));
-                        return found.map_err(|garbage| Unknown::settled("open", &*spec.name, garbage.into()).into());
-                    }
-                    Err(unknown) => Some(unknown),
-                },
-                Ok(None) | Err(Unknown { cause: Cause::Unavailable { err_code: NO_JETSTREAM, .. }, .. }) => {
-                    // A refusal is final only if the stream is still missing. The broker also refuses when another node has just
-                    // created this same stream as the last one that the account allows.
-                    if let Some(refusal) = &refused {
-                        return Err(self.refused_bucket(&spec.name, refusal));
-                    }
-                    match self.create_stream(spec, until).await {
-                        Ok(refusal) => {
-                            refused = refusal;
-                            None
-                        }
-                        Err(unknown) => Some(unknown),
-                    }
-                }
-                Err(unknown) => Some(unknown),
-            };
-            if let Some(unknown) = unknown {
-                if env.now() >= until {
-                    return Err(unknown.during("open", &*spec.name).into());
-                }
-                tracing::debug!(bucket = spec.name, %unknown, "bucket_open_retried");
-            }
-            retry.wait(env).await;
-        }
-    }
-
-    /// Requests the creation of a stream. Returns the broker's refusal, if a retry cannot change it.
-    async fn create_stream(&self, spec: &BucketSpec, until: Instant) -> Result<Option<LastingRefusal>, Unknown> {
-        if !self.may_create(spec) {
-            return Err(Unknown::settled("open", &*spec.name, STREAM_NOT_FOUND));
-        }
-        let timeout = |_| Unknown::settled("create stream", &*spec.name, Cause::Timeout);
-        let permit = self.jetstream.env().within(until, self.creations.acquire()).await.map_err(timeout)?;
-        let _permit = permit.expect("the semaphore is never closed");
-        let age = spec.age.unwrap_or_default();
-        let mut config = StreamConfig::bucket(&spec.name, age, self.storage, usize::from(spec.replicas));
-        if spec.name.strip_suffix(EPOCHS.name).is_some_and(|prefix| prefix.ends_with('_')) {
-            config.subjects = vec![subject_of_epochs(&spec.name)];
-        }
-        config.max_bytes = self.max_bytes(&spec.name).unwrap_or(config.max_bytes);
-        let refusal = self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await?;
-        if self.accepts_lone_server && refusal.as_ref().is_some_and(|refusal| refusal.err_code == NOT_CLUSTERED) {
-            config.replicas = 1;
-            return self.jetstream.create_unless_refused(&config, self.jetstream.deadline().min(until)).await;
-        }
-        Ok(refusal)
-    }
-
-    /// Whether the server of an existing stream is outside a cluster. A lone leaf node names a cluster in its greeting and in
-    /// its descriptions, so only its refusal of more replicas shows that. A cluster changes nothing, because the stream exists.
-    async fn is_lone_server(&self, existing: &StreamConfig, replicas: u8) -> Result<bool, Unknown> {
-        let replicated = StreamConfig { replicas: usize::from(replicas), ..existing.clone() };
-        let refusal = self.jetstream.create_unless_refused(&replicated, self.jetstream.deadline()).await?;
-        Ok(refusal.is_some_and(|refusal| refusal.err_code == NOT_CLUSTERED))
-    }
-
-    /// Checks that a write from this connection reaches the leader. After a stream's creation, other members may not yet know
-    /// its subjects. This write expects a revision of a key that has none, so the leader refuses it.
-    async fn check_writes_reach_leader(&self, bucket: &str, by: Instant) -> Result<(), Unknown> {
-        let subject = format!("$KV.{bucket}.{PROBE_KEY}");
-        match self.jetstream.put(&subject, jetstream::PublishOptions::at(1), Bytes::new(), by).await {
-            Ok(_refused) => Ok(()),
-            Err(Error::Unknown(unknown)) => Err(unknown),
-            // The headers alone exceed the broker's limit, as they would for every write.
-            Err(Error::BadArgument(error)) => {
-                Err(Unknown::settled("open", bucket, Cause::TooLarge(error.to_string().into())))
-            }
-        }
     }
 }
 
@@ -279,49 +139,6 @@ fn stream_state(info: &api::StreamInfo) -> StreamState {
     StreamState { clock: info.ts, last_seq: info.last_seq, records: info.messages }
 }
 
-impl Store for NatsStore {
-    type Bucket = NatsBucket;
-
-    fn broadcast(&self) -> Broadcast {
-        Broadcast::nats(self.jetstream.clone(), self.domain())
-    }
-
-    fn bursts(&self) -> Bursts {
-        self.jetstream.bursts().clone()
-    }
-
-    fn connection(&self) -> Option<&Jetstream> {
-        Some(&self.jetstream)
-    }
-
-    async fn open_or_create(&self, slot: &Slot, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
-        // A process that creates no bucket has no settings that could differ.
-        if self.may_create(spec) {
-            super::opening::open_or_create(self, slot, spec).await
-        } else {
-            self.open(spec).await
-        }
-    }
-
-    async fn open(&self, spec: &BucketSpec) -> Result<NatsBucket, OpenError> {
-        spec.check()?;
-        let (mut config, info) = self.open_or_create_stream(spec).await?;
-        check_stream(&spec.name, &config, self.storage)?;
-        self.raise_size(&spec.name, &mut config).await?;
-        let is_short = config.replicas < usize::from(spec.replicas);
-        let is_lone = is_short && self.accepts_lone_server && self.is_lone_server(&config, spec.replicas).await?;
-        let spec = &BucketSpec { replicas: if is_lone { 1 } else { spec.replicas }, ..spec.clone() };
-        if let Some(raised) = spec.check_existing(config.replicas, age_of(&config))? {
-            tracing::info!(bucket = spec.name, from = ?config.max_age, to = ?raised, "bucket_age_raised");
-            change_age(&mut config, raised, info.ts);
-            let by = self.jetstream.deadline();
-            self.jetstream.update_stream(&config, by).await.map_err(|u| u.during("raise age", &*spec.name))?;
-            (config, _) = self.open_or_create_stream(spec).await?;
-        }
-        Ok(self.bucket(&spec.name, &config, &info)?)
-    }
-}
-
 /// How long a probe waits for its reply before a read replaces it.
 const REVISION_PROBE_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -337,7 +154,7 @@ impl Drop for RollbackCheckGuard {
     }
 }
 
-/// A bucket of a [`NatsStore`] store.
+/// A bucket of a [`NatsStore`].
 #[derive(Clone)]
 pub struct NatsBucket {
     jetstream: Jetstream,
@@ -389,7 +206,7 @@ impl NatsBucket {
 
     /// The deadline of one try among several.
     fn try_deadline(&self, by: Instant) -> Instant {
-        by.min(self.env().now() + self.jetstream.try_within(STALE_TRY_TIMEOUT))
+        by.min(self.env().now() + self.jetstream.try_timeout(STALE_TRY_TIMEOUT))
     }
 
     /// Writes to the stream, to find out whether it went back to an older copy. If so, the write gets a sequence that this
@@ -410,9 +227,13 @@ impl NatsBucket {
     /// The leader's description of the stream, with a page of its index on request. It also updates the bucket's notes.
     async fn info(&self, page: Option<IndexPage<'_>>, by: Instant) -> Result<Option<api::StreamInfo>, Unknown> {
         loop {
-            let work = page.map_or(Duration::ZERO, |_| self.index_work(by));
+            let broker_time = page.map_or(Duration::ZERO, |_| self.index_work(by));
             let page = page.map(|page| (page.subject, page.offset));
-            match self.jetstream.info_page(&self.stream, page, work, by.min(self.try_deadline(by) + work)).await {
+            match self
+                .jetstream
+                .info_page(&self.stream, page, broker_time, by.min(self.try_deadline(by) + broker_time))
+                .await
+            {
                 Err(unknown) if self.should_retry(&unknown, by).await => {}
                 Ok(Some(info)) => {
                     self.loss.note_found();
@@ -464,7 +285,11 @@ impl NatsBucket {
     /// As [`NatsBucket::key`] with the version, but it also accepts the key of a barrier.
     fn entry(&self, record: StreamRecord) -> Option<(Key, KeyVersion)> {
         let name = record.subject.strip_prefix(&*self.prefix)?;
-        let key = Key::parse(name).ok().or_else(|| Some(Key::barrier()).filter(|barrier| barrier.as_str() == name))?;
+        let key = match Key::parse(name) {
+            Ok(key) => key,
+            Err(_) if name == Key::barrier().as_str() => Key::barrier(),
+            Err(_) => return None,
+        };
         let value = record.marker.is_none().then_some(record.value);
         Some((key, KeyVersion { revision: record.revision, written: record.time, value }))
     }
@@ -523,11 +348,8 @@ impl Bucket for NatsBucket {
     async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
         let subject = self.subject(key.as_str());
         let probe = self.jetstream.probe(&subject, by);
-        match self
-            .env()
-            .within(by.min(self.env().now() + self.jetstream.try_within(REVISION_PROBE_TIMEOUT)), probe)
-            .await
-        {
+        let probe_by = by.min(self.env().now() + self.jetstream.try_timeout(REVISION_PROBE_TIMEOUT));
+        match self.env().within(probe_by, probe).await {
             Ok(Ok(revision)) => Ok(revision),
             // Fall back to a read. Unlike a probe, it is resent until a leader answers, and works during a write of the key.
             Ok(Err(_)) | Err(_) => Ok(self.last(key, 0, by).await?.map_or(0, |last| last.version.revision)),
@@ -551,7 +373,7 @@ impl Bucket for NatsBucket {
             None => (None, None),
         };
         let write = jetstream::PublishOptions { expect, attempt, tombstone, ttl_s: None };
-        let known = self.jetstream.mark(&self.stream);
+        let known = self.jetstream.watermark(&self.stream);
         let bytes = value.len();
         let put = match self.jetstream.put(&self.subject(key.as_str()), write, value, by).await {
             // A reconnect has just lowered the limit. The bucket's own error names the record.
@@ -562,8 +384,9 @@ impl Bucket for NatsBucket {
         Ok(match put {
             api::PublishVerdict::Stored { revision, duplicate } => {
                 self.loss.note_found();
+                // A quorum has stored this write under a sequence that was in use before, so the stream has lost records.
                 if revision <= known.seq() && !duplicate {
-                    self.jetstream.went_back(&self.stream, known.seq(), revision);
+                    self.jetstream.record_rollback(&self.stream, known.seq(), revision);
                     self.notes.lineage.lock().record_loss(known);
                 }
                 SendReply::Stored(revision)
@@ -606,15 +429,15 @@ impl Bucket for NatsBucket {
     }
 
     async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<NatsPass, Unknown> {
-        let pass = self.jetstream.pass(&self.stream, &self.subject(filter.as_str()), values, by).await;
-        let pass = pass.map_err(|unknown| self.name_loss(unknown))?;
-        Ok(NatsPass { bucket: self.clone(), pass })
+        let scan = self.jetstream.pass(&self.stream, &self.subject(filter.as_str()), values, by).await;
+        let scan = scan.map_err(|unknown| self.name_loss(unknown))?;
+        Ok(NatsPass { bucket: self.clone(), scan })
     }
 
     async fn scan_after(&self, after: u64, by: Instant) -> Result<NatsPass, Unknown> {
-        let pass = self.jetstream.scan_after(&self.stream, after, self.counting_time(), by).await;
-        let pass = pass.map_err(|unknown| self.name_loss(unknown))?;
-        Ok(NatsPass { bucket: self.clone(), pass })
+        let scan = self.jetstream.scan_after(&self.stream, after, self.counting_time(), by).await;
+        let scan = scan.map_err(|unknown| self.name_loss(unknown))?;
+        Ok(NatsPass { bucket: self.clone(), scan })
     }
 
     async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
@@ -622,8 +445,8 @@ impl Bucket for NatsBucket {
         match self.jetstream.last_many(&self.stream, &subjects, by).await.map_err(|unknown| self.name_loss(unknown))? {
             BatchGet::TooMuch => Ok(BatchRead::TooMuch),
             BatchGet::Snapshot(snapshot) => {
-                let held = snapshot.records.into_iter().filter_map(|record| self.entry(record));
-                Ok(BatchRead::Whole(ReplicaSnapshot { entries: held.collect(), last_seq: snapshot.last_seq }))
+                let entries = snapshot.records.into_iter().filter_map(|record| self.entry(record));
+                Ok(BatchRead::Whole(ReplicaSnapshot { entries: entries.collect(), last_seq: snapshot.last_seq }))
             }
         }
     }
@@ -640,17 +463,17 @@ impl Bucket for NatsBucket {
             None => others += 1,
         };
         // With a bare wildcard, the server skips the matching of subjects.
-        let drained = self.jetstream.drain(&self.stream, ">", by, take).await?;
-        let last = drained.last();
-        let ended = drained.end(self.env().now() + CONSUMER_DELETE_TIMEOUT).unwrap_or_else(|unknown| {
+        let scan = self.jetstream.drain(&self.stream, ">", by, take).await?;
+        let last = scan.last();
+        let consumer_deleted = scan.end(self.env().now() + CONSUMER_DELETE_TIMEOUT).unwrap_or_else(|unknown| {
             // The delivered records stay valid, and the broker removes the consumer by itself.
             tracing::debug!(%unknown, "scan_consumer_left_to_its_timeout");
         });
-        let after = match select(Box::pin(ended), pin!(self.stream_state(by))).await {
+        let after = match select(Box::pin(consumer_deleted), pin!(self.stream_state(by))).await {
             Either::Left(((), after)) => after.await,
-            Either::Right((after, ended)) => {
+            Either::Right((after, consumer_deleted)) => {
                 // Deleting the consumer needs a quorum. The scan's result does not depend on that, so do not wait.
-                self.env().detach(ended);
+                self.env().detach(consumer_deleted);
                 after
             }
         };
@@ -722,7 +545,7 @@ impl Bucket for NatsBucket {
         }
         // With a bare wildcard, the server counts the rest without matching subjects.
         let subject = self.filter_subject(filter);
-        let (records, pending) = self.batch_after(&subject, after, most, by).await?;
+        let RecordBatch { records, pending } = self.batch_after(&subject, after, most, by).await?;
         Ok(self.tail_of(records, pending))
     }
 

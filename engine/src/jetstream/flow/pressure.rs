@@ -9,23 +9,23 @@ use crate::distance::BrokerDistance;
 use crate::env::Instant;
 
 /// A request that takes longer is slow, unless the distance explains it.
-pub(super) const SLOW: Duration = Duration::from_millis(250);
+pub(super) const SLOW_AFTER: Duration = Duration::from_millis(250);
 
-/// The same where a part of the requests is judged alone. An idle broker may need [`SLOW`] for a large index.
-pub(super) const STARVED: Duration = Duration::from_millis(750);
+/// The same where a part of the requests is judged alone. An idle broker may need [`SLOW_AFTER`] for a large index.
+pub(super) const STARVED_AFTER: Duration = Duration::from_millis(750);
 
 /// A period has at least this length, and this many requests.
-const PERIOD: Duration = Duration::from_secs(1);
+const PERIOD_MIN: Duration = Duration::from_secs(1);
 const SAMPLES_MIN: u32 = 4;
 
 /// The highest level.
 const LEVEL_MAX: u32 = 4;
 
 /// From this level of late replies on, the brokers are overloaded.
-const OVERLOADED: u32 = 3;
+const OVERLOADED_LEVEL: u32 = 3;
 
 /// How long a judgement lasts without new requests. It spans the usual time between two bursts of renewals.
-pub(super) const REMEMBERED: Duration = Duration::from_secs(20);
+pub(super) const LEVEL_LIFETIME: Duration = Duration::from_secs(20);
 
 /// After a longer pause between two failures, any reply in between shows that they belong to different outages.
 const SERIES_GAP_MAX: Duration = Duration::from_secs(5);
@@ -37,23 +37,24 @@ struct PressureLevel {
     /// When the period began.
     since: Option<Instant>,
     samples: u32,
-    slow: u32,
+    slow_samples: u32,
 }
 
 impl PressureLevel {
     fn at(&self, now: Instant) -> u32 {
-        if self.since.is_some_and(|since| now.since(since) < REMEMBERED) { self.level } else { 0 }
+        if self.since.is_some_and(|since| now.since(since) < LEVEL_LIFETIME) { self.level } else { 0 }
     }
 
     fn sample(&mut self, is_slow: bool, now: Instant) {
         self.samples += 1;
-        self.slow += u32::from(is_slow);
+        self.slow_samples += u32::from(is_slow);
         let length = now.since(*self.since.get_or_insert(now));
-        if length >= PERIOD && self.samples >= SAMPLES_MIN {
+        if length >= PERIOD_MIN && self.samples >= SAMPLES_MIN {
             // A quiet connection has long periods, and recovers in as many seconds as a busy one.
             let fall = u32::try_from(length.as_secs()).unwrap_or(u32::MAX);
-            let level = if self.slow * 2 > self.samples { self.at(now) + 1 } else { self.at(now).saturating_sub(fall) };
-            *self = PressureLevel { level: level.min(LEVEL_MAX), since: Some(now), samples: 0, slow: 0 };
+            let is_mostly_slow = self.slow_samples * 2 > self.samples;
+            let level = if is_mostly_slow { self.at(now) + 1 } else { self.at(now).saturating_sub(fall) };
+            *self = PressureLevel { level: level.min(LEVEL_MAX), since: Some(now), samples: 0, slow_samples: 0 };
         }
     }
 }
@@ -63,6 +64,7 @@ impl PressureLevel {
 pub(super) struct FailureSeries {
     /// When the last series ended.
     ended_at: Option<Instant>,
+    /// From the first failed request to the last failure. `None` between two series.
     span: Option<Range<Instant>>,
     /// When the first request after the last failure was sent.
     retried_at: Option<Instant>,
@@ -83,7 +85,10 @@ impl FailureSeries {
     pub(super) fn add(&mut self, sent: Instant, any_reply_at: Option<Instant>, now: Instant) -> Duration {
         let sent = self.ended_at.map_or(sent, |ended| ended.max(sent));
         let continues = |span: &Range<Instant>| sent.since(span.end) < SERIES_GAP_MAX || any_reply_at < Some(span.end);
-        let began = self.span.take().filter(continues).map_or(sent, |span| span.start);
+        let began = match self.span.take() {
+            Some(span) if continues(&span) => span.start,
+            Some(_) | None => sent,
+        };
         self.span = Some(began..now);
         self.retried_at = None;
         now.since(began)
@@ -91,9 +96,12 @@ impl FailureSeries {
 
     /// Notes a new request. Returns how long the series has lasted, if an earlier retry has not ended it in good time.
     pub(super) fn note_retry(&mut self, now: Instant) -> Option<Duration> {
-        let began = self.span.as_ref().filter(|_| self.is_recent(now))?.start;
+        if !self.is_recent(now) {
+            return None;
+        }
+        let began = self.span.as_ref()?.start;
         let retried_at = *self.retried_at.get_or_insert(now);
-        (now.since(retried_at) >= STARVED).then(|| now.since(began))
+        (now.since(retried_at) >= STARVED_AFTER).then(|| now.since(began))
     }
 }
 
@@ -102,8 +110,8 @@ impl FailureSeries {
 pub(super) struct LeaderPressure {
     pub(super) answered_at: Option<Instant>,
     /// A leader that is cut off still answers reads and refuses writes for a while, so only a stored write ends this series.
-    failed_writes: FailureSeries,
-    failed_reads: FailureSeries,
+    pub(super) failed_writes: FailureSeries,
+    pub(super) failed_reads: FailureSeries,
     work: PressureLevel,
 }
 
@@ -113,16 +121,12 @@ impl LeaderPressure {
         self.failed_reads.end(now);
     }
 
-    pub(super) fn failures(&mut self, is_write: bool) -> &mut FailureSeries {
-        if is_write { &mut self.failed_writes } else { &mut self.failed_reads }
-    }
-
-    pub(super) fn reply_to_work(&mut self, took: Duration, now: Instant) {
-        self.work.sample(took >= STARVED, now);
+    pub(super) fn note_reply_to_work(&mut self, took: Duration, now: Instant) {
+        self.work.sample(took >= STARVED_AFTER, now);
     }
 
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
-        self.work.at(now) >= OVERLOADED
+        self.work.at(now) >= OVERLOADED_LEVEL
     }
 }
 
@@ -141,43 +145,43 @@ pub(super) struct ConnectionPressure {
 }
 
 impl ConnectionPressure {
-    pub(super) fn at(distance: BrokerDistance) -> ConnectionPressure {
+    pub(super) fn new(distance: BrokerDistance) -> ConnectionPressure {
         ConnectionPressure { distance, ..ConnectionPressure::default() }
     }
 
-    fn slow(&self) -> Duration {
-        self.distance.slow_after(SLOW, 1)
+    fn slow_threshold(&self) -> Duration {
+        self.distance.slow_after(SLOW_AFTER, 1)
     }
 
-    pub(super) fn reply(&mut self, queued: Duration, took: Duration, now: Instant) {
+    pub(super) fn note_reply(&mut self, queued: Duration, took: Duration, now: Instant) {
         self.replied_at = Some(now);
-        self.sent.sample(took >= self.slow(), now);
-        self.answered.sample(queued + took >= self.slow(), now);
+        self.sent.sample(took >= self.slow_threshold(), now);
+        self.answered.sample(queued + took >= self.slow_threshold(), now);
     }
 
     /// Notes how long a live leader has kept a `STREAM.INFO` waiting.
-    pub(super) fn info(&mut self, took: Duration, now: Instant) {
-        self.info.sample(took >= STARVED, now);
+    pub(super) fn note_info(&mut self, took: Duration, now: Instant) {
+        self.info.sample(took >= STARVED_AFTER, now);
     }
 
-    pub(super) fn timeout(&mut self, took: Duration, now: Instant) {
+    pub(super) fn note_timeout(&mut self, took: Duration, now: Instant) {
         // A short deadline says nothing about the brokers.
-        if took >= self.slow() {
+        if took >= self.slow_threshold() {
             self.sent.sample(true, now);
         }
     }
 
-    /// How often the limits of work are halved.
+    /// How many times the limits of work are halved.
     pub(super) fn level(&self, now: Instant) -> u32 {
         self.sent.at(now).max(self.info.at(now))
     }
 
-    /// How often the wait before a resend is doubled.
+    /// How many times the wait before a resend is doubled.
     pub(super) fn patience(&self, now: Instant) -> u32 {
         self.sent.at(now).min(self.answered.at(now)).max(self.info.at(now))
     }
 
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
-        self.answered.at(now).max(self.info.at(now)) >= OVERLOADED
+        self.answered.at(now).max(self.info.at(now)) >= OVERLOADED_LEVEL
     }
 }

@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::{join, join_all};
 
-use super::pressure::{REMEMBERED, SLOW};
+use super::pressure::{LEVEL_LIFETIME, SLOW_AFTER};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -36,7 +36,8 @@ async fn load(flow: &FlowControl, seconds: u32, took: Duration, end: fn(&FlowPer
 
 #[tokio::test(start_paused = true)]
 async fn waiting_requests_go_by_priority() {
-    let (flow, order) = (FlowControl::new(Env::seeded(1)), Mutex::new(Vec::new()));
+    let flow = FlowControl::new(Env::seeded(1));
+    let order = Mutex::new(Vec::new());
     let mut full = fill(&flow, "a", RequestKind::LeaderRead, Priority::Work, 0);
     assert_eq!((full.len(), fill(&flow, "b", RequestKind::LeaderRead, Priority::Listing, 0).len()), (64, 64));
     let requests = PRIORITIES.into_iter().rev().map(async |priority| {
@@ -81,11 +82,11 @@ async fn request_that_stops_waiting_leaves_nothing_behind() {
 #[tokio::test(start_paused = true)]
 async fn slow_replies_lower_all_limits_but_that_of_renewals_until_they_end() {
     let flow = FlowControl::new(Env::seeded(1));
-    load(&flow, 2, SLOW, |permit| permit.answered()).await;
+    load(&flow, 2, SLOW_AFTER, |permit| permit.answered()).await;
     assert_eq!((limits(&flow), flow.is_overloaded()), ([1024, 512, 256, 128], false));
-    load(&flow, 9, SLOW, |permit| permit.answered()).await;
+    load(&flow, 9, SLOW_AFTER, |permit| permit.answered()).await;
     assert_eq!((limits(&flow), flow.is_overloaded(), flow.patience(SECOND)), ([1024, 64, 16, 1], true, SECOND * 16));
-    load(&flow, 6, SLOW / 2, |permit| permit.answered()).await;
+    load(&flow, 6, SLOW_AFTER / 2, |permit| permit.answered()).await;
     assert_eq!((limits(&flow), flow.is_overloaded(), flow.patience(SECOND)), ([1024; 4], false, SECOND));
 }
 
@@ -95,14 +96,14 @@ async fn timeouts_lower_the_limits_and_are_no_overload() {
     load(&flow, 15, SECOND, |permit| permit.timed_out()).await;
     assert_eq!((limits(&flow), flow.is_overloaded()), ([1024, 64, 16, 1], false));
     assert_eq!(flow.patience(SECOND), SECOND, "resends find a new leader as soon as before");
-    flow.env.sleep(REMEMBERED).await;
+    flow.env.sleep(LEVEL_LIFETIME).await;
     assert_eq!(limits(&flow), [1024; 4]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_priority_keeps_one_request_beside_a_queue_of_work() {
     let flow = FlowControl::new(Env::seeded(1));
-    load(&flow, 9, SLOW, |permit| permit.answered()).await;
+    load(&flow, 9, SLOW_AFTER, |permit| permit.answered()).await;
     let work = fill(&flow, "a", RequestKind::Index, Priority::Work, 0);
     let mut waiting = Box::pin(flow.permit("a", RequestKind::Index, 0, flow.env.now() + SECOND));
     assert!(work.len() == 4 && waiting.as_mut().now_or_never().is_none());
@@ -115,7 +116,7 @@ async fn indexes_that_time_out_beside_fast_writes_are_an_overload_only_in_the_sa
         let flow = FlowControl::new(Env::seeded(1));
         for _ in 0..6 {
             let indexes = fill(&flow, bucket, RequestKind::Index, Priority::Work, 0);
-            load(&flow, 1, SLOW / 10, |permit| permit.answered()).await;
+            load(&flow, 1, SLOW_AFTER / 10, |permit| permit.answered()).await;
             indexes.iter().for_each(FlowPermit::timed_out);
         }
         assert_eq!((flow.is_overloaded(), limits(&flow)[1], flow.patience(SECOND)), expected, "{bucket}");
@@ -133,7 +134,7 @@ async fn one_slow_bucket_among_fast_ones_is_an_overload_unless_only_bursts_are_s
         let flow = FlowControl::new(Env::seeded(1));
         for _ in 0..4 {
             let slow = fill(&flow, "slow", RequestKind::Purge, priority, 0);
-            load(&flow, 1, SLOW / 10, |permit| permit.answered()).await;
+            load(&flow, 1, SLOW_AFTER / 10, |permit| permit.answered()).await;
             slow.iter().for_each(FlowPermit::answered);
         }
         assert_eq!((flow.is_overloaded(), flow.level()), (is_overloaded, 0));

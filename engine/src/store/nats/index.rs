@@ -34,7 +34,9 @@ pub(super) struct IndexPage<'a> {
 impl NatsBucket {
     /// How long the broker may work on an index. Half of the time is left for a resend to a new leader.
     pub(super) fn index_work(&self, by: Instant) -> Duration {
-        (INDEX_TIME_PER_NAME * self.notes.records().min(PAGED_KEYS_MAX) as u32).min(by.since(self.env().now()) / 2)
+        let names = self.notes.records().min(PAGED_KEYS_MAX) as u32;
+        let time_left = by.since(self.env().now());
+        (INDEX_TIME_PER_NAME * names).min(time_left / 2)
     }
 
     pub(super) async fn read_index(
@@ -45,6 +47,7 @@ impl NatsBucket {
     ) -> Result<KeyIndex, Unknown> {
         let subject = self.subject(filter.as_str());
         let mut pages = PagedIndex::default();
+        // The stream's state at the first of several pages, and the connection's count of rollbacks then.
         let mut first = None;
         let unknown = |cause| self.unknown(OP, cause);
         loop {

@@ -46,13 +46,15 @@ impl NatsBucket {
         let is_lost = self.loss.is_lost.load(Ordering::Relaxed);
         let connection_losses = self.jetstream.losses();
         let has_reconnected = connection_losses != self.loss.found_after_losses.load(Ordering::Relaxed);
-        if (is_denied || is_lost || has_reconnected) && !self.loss.is_inquiring.swap(true, Ordering::AcqRel) {
+        let is_suspicious = is_denied || is_lost || has_reconnected;
+        if is_suspicious && !self.loss.is_inquiring.swap(true, Ordering::AcqRel) {
             // The caller does not wait for it, because a description gets no reply during an election.
             self.env().detach(self.clone().inquire(connection_losses));
         }
         if is_lost { Unknown { cause: Cause::BucketLost((*self.name).into()), ..unknown } } else { unknown }
     }
 
+    /// Asks for the stream until a reply does not deny it, or two replies have.
     async fn inquire(self, connection_losses: u64) {
         let mut denials = 0;
         while denials < 2 {

@@ -17,7 +17,7 @@ use futures_util::future::{BoxFuture, FutureExt, TryFutureExt};
 
 use super::NatsBucket;
 use crate::env::Instant;
-use crate::jetstream::StreamRecord;
+use crate::jetstream::{RecordBatch, StreamRecord};
 use crate::store::Bucket;
 use crate::store::listing::cursor::PAGE_RECORDS;
 
@@ -46,8 +46,8 @@ const SINGLE_CHANGES_TIMEOUT: Duration = Duration::from_millis(50);
 const SINGLE_CHANGES_ROUNDS: usize = 3;
 
 /// With a gap in the sequence, the broker visits all keys for each batch.
-fn has_gaps(StreamHead { stream, first_seq, .. }: &StreamHead) -> bool {
-    stream.last_seq.saturating_sub(*first_seq) >= stream.records
+fn has_gaps(head: &StreamHead) -> bool {
+    head.stream.last_seq.saturating_sub(head.first_seq) >= head.stream.records
 }
 
 /// The result of [`walk_page`].
@@ -57,13 +57,14 @@ struct WalkedPage {
     pending: Option<u64>,
 }
 
-/// Walks about `most` records after sequence `after`. The leader's last sequence is `last` at first, and `last_seq` reads it again.
+/// Walks about `max_records` records after sequence `after`. The leader's last sequence is `last` at first, and
+/// `last_seq` reads it again.
 ///
 /// A missing record may have a replacement beyond `last`. So the bucket ends only with a round that has every sequence up to it.
 async fn walk_page<L, W>(
     mut after: u64,
     mut last: u64,
-    most: usize,
+    max_records: usize,
     has_time: impl Fn() -> bool,
     last_seq: impl Fn() -> L,
     walk: impl Fn(u64, usize) -> W,
@@ -74,14 +75,14 @@ where
 {
     let mut page = Vec::new();
     while after < last {
-        let records = walk(after, (last - after).min(most as u64) as usize).await?;
+        let records = walk(after, (last - after).min(max_records as u64) as usize).await?;
         let Some(reached) = records.last().map(|record| record.revision) else { break };
         let is_end = reached >= last && reached - after == records.len() as u64;
         page.extend(records);
         let rest = last.saturating_sub(reached);
         let bytes = page.iter().map(|record| record.value.len()).sum::<usize>();
-        let is_full = page.len() >= 3 * most || bytes >= DRAIN_BYTES / 2;
-        if is_end || rest > most as u64 || is_full && rest > 0 {
+        let is_full = page.len() >= 3 * max_records || bytes >= DRAIN_BYTES / 2;
+        if is_end || rest > max_records as u64 || (is_full && rest > 0) {
             return Ok(WalkedPage { records: page, pending: Some(rest) });
         } else if is_full || !has_time() {
             break;
@@ -90,7 +91,8 @@ where
         last = last_seq().await?;
     }
     // If `last` is below the page's end, a deposed leader has answered, which does not prove the end of the bucket.
-    Ok(WalkedPage { records: page, pending: (after == last).then_some(0) })
+    let pending = if after == last { Some(0) } else { None };
+    Ok(WalkedPage { records: page, pending })
 }
 
 /// The records after `after` and up to `last` at least. `None` if a replica stays stale.
@@ -115,7 +117,12 @@ where
 
 impl NatsBucket {
     /// Implements [`Bucket::page_after`]. Boxed, because the futures of its callers are near the compiler's limit of depth.
-    pub(super) fn read_page(&self, after: u64, most: usize, by: Instant) -> BoxFuture<'_, Result<StreamTail, Unknown>> {
+    pub(super) fn read_page(
+        &self,
+        after: u64,
+        max_records: usize,
+        by: Instant,
+    ) -> BoxFuture<'_, Result<StreamTail, Unknown>> {
         Box::pin(async move {
             let keys = self.notes().records();
             let began = self.env().now();
@@ -126,18 +133,21 @@ impl NatsBucket {
             {
                 let has_time = || self.env().now() < by.min(began + batch_time);
                 let last_seq = || self.stream_state(self.deadline()).map_ok(|stream| stream.last_seq).boxed();
-                let walk = |after, most| self.jetstream.walk(&self.stream, after, most, by).boxed();
+                let walk = |after, max_records| self.jetstream.walk(&self.stream, after, max_records, by).boxed();
                 let WalkedPage { mut records, pending } =
-                    walk_page(after, head.stream.last_seq, most, has_time, last_seq, walk).await?;
+                    walk_page(after, head.stream.last_seq, max_records, has_time, last_seq, walk).await?;
                 let after = records.last().map_or(after, |record| record.revision);
-                let (rest, pending) = match pending {
-                    Some(pending) => (Vec::new(), pending),
-                    None => self.batch_after(">", after, most, self.deadline()).await?,
+                let pending = match pending {
+                    Some(pending) => pending,
+                    None => {
+                        let rest = self.batch_after(">", after, max_records, self.deadline()).await?;
+                        records.extend(rest.records);
+                        rest.pending
+                    }
                 };
-                records.extend(rest);
                 return Ok(self.tail_of(records, pending));
             }
-            self.tail(&KeyFilter::every(), after, most, by).await
+            self.tail(&KeyFilter::every(), after, max_records, by).await
         })
     }
 
@@ -146,21 +156,22 @@ impl NatsBucket {
         &self,
         after: u64,
         last: u64,
-        most: usize,
+        max_records: usize,
         by: Instant,
     ) -> BoxFuture<'_, Result<StreamTail, Unknown>> {
         Box::pin(async move {
-            let few = (self.notes().records() / COUNTED_PER_REQUEST).min(SINGLE_CHANGES_MAX).min(most as u64);
+            let single_changes_max =
+                (self.notes().records() / COUNTED_PER_REQUEST).min(SINGLE_CHANGES_MAX).min(max_records as u64);
             let slow_at = by.min(self.env().now() + self.jetstream.distance().allow(SINGLE_CHANGES_TIMEOUT, 1));
             if self.reads_by_sequence
-                && (1..=few).contains(&last.saturating_sub(after))
+                && (1..=single_changes_max).contains(&last.saturating_sub(after))
                 && let each =
                     read_singly(after, last, |after| self.jetstream.next_each(&self.stream, after, last).boxed())
                 && let Ok(Ok(Some(records))) = self.env().within(slow_at, each).await
             {
                 return Ok(self.tail_of(records, 0));
             }
-            self.tail(&KeyFilter::every(), after, most, by).await
+            self.tail(&KeyFilter::every(), after, max_records, by).await
         })
     }
 
@@ -175,11 +186,11 @@ impl NatsBucket {
         &'a self,
         subject: &'a str,
         after: u64,
-        most: usize,
+        max_records: usize,
         by: Instant,
-    ) -> impl Future<Output = Result<(Vec<StreamRecord>, u64), Unknown>> + Send + 'a {
+    ) -> impl Future<Output = Result<RecordBatch, Unknown>> + Send + 'a {
         let counting_time = if subject == ">" { self.counting_time() } else { Duration::ZERO };
-        self.jetstream.next_many(&self.stream, subject, (after, most), counting_time, by)
+        self.jetstream.next_many(&self.stream, subject, after, max_records, counting_time, by)
     }
 
     /// Implements [`Bucket::first_pages`] with one consumer, so that the broker visits the keys only once. The caller reads the
@@ -223,15 +234,17 @@ mod tests {
     use super::*;
 
     /// The revisions of a page and its rest. The leader's last sequence is 3, and grows by `growth` in each round.
-    async fn page(growth: u64, most: usize, exists: impl Fn(&u64) -> bool) -> (Vec<u64>, Option<u64>) {
+    async fn page(growth: u64, max_records: usize, exists: impl Fn(&u64) -> bool) -> (Vec<u64>, Option<u64>) {
         let last = Cell::new(3);
         let time = jiff::Timestamp::UNIX_EPOCH;
         let record = |revision| StreamRecord { subject: "k".into(), revision, time, value: "v".into(), marker: None };
         let has_time = || last.get() < 20;
         let last_seq = || ready(Ok(last.replace(last.get() + growth) + growth));
-        let walk =
-            |after: u64, most| ready(Ok((after + 1..=last.get()).filter(&exists).take(most).map(record).collect()));
-        let WalkedPage { records, pending: rest } = walk_page(0, 3, most, has_time, last_seq, walk).await.unwrap();
+        let walk = |after: u64, max_records| {
+            ready(Ok((after + 1..=last.get()).filter(&exists).take(max_records).map(record).collect()))
+        };
+        let WalkedPage { records, pending: rest } =
+            walk_page(0, 3, max_records, has_time, last_seq, walk).await.unwrap();
         (records.iter().map(|record| record.revision).collect(), rest)
     }
 
@@ -245,8 +258,8 @@ mod tests {
 
     #[tokio::test]
     async fn page_leaves_constant_rewrites_and_stale_replicas_to_a_batch() {
-        for (most, last) in [(99, 21), (2, 11)] {
-            assert_eq!(page(2, most, |seq| seq % 2 == 1).await, ((1..=last).step_by(2).collect(), None));
+        for (max_records, last) in [(99, 21), (2, 11)] {
+            assert_eq!(page(2, max_records, |seq| seq % 2 == 1).await, ((1..=last).step_by(2).collect(), None));
         }
         assert_eq!(page(0, 99, |seq| *seq < 3).await, (vec![1, 2], None));
     }

@@ -1,4 +1,4 @@
-//! Words a server's refusal of a bucket, with the setting that helps under the name that the user knows.
+//! Turns a server's refusal of a bucket into an error. It names the setting to change, as the user knows it.
 //!
 //! Uses [`coordproto::jetstream::lasting`]. Tests: `engine/node/tests/node/external/limits.rs`.
 

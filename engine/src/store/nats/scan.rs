@@ -13,22 +13,22 @@ use crate::store::{KeyScan, ScannedRecord};
 /// A scan of a [`NatsBucket`].
 pub struct NatsPass {
     pub(super) bucket: NatsBucket,
-    pub(super) pass: jetstream::ConsumerScan,
+    pub(super) scan: jetstream::ConsumerScan,
 }
 
 impl KeyScan for NatsPass {
     fn to_deliver(&self) -> u64 {
-        self.pass.to_deliver()
+        self.scan.to_deliver()
     }
 
     async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
-        let jetstream::ConsumerDelivery { record, pending } = self.pass.next(by).await?;
+        let jetstream::ConsumerDelivery { record, pending } = self.scan.next(by).await?;
         let value = record.marker.is_none().then_some(record.value);
         let version = KeyVersion { revision: record.revision, written: record.time, value };
         Ok(ScannedRecord { key: self.bucket.key(&record.subject), version, pending })
     }
 
     async fn end(self, by: Instant) -> Result<(), Unknown> {
-        self.pass.end(by).await
+        self.scan.end(by).await
     }
 }

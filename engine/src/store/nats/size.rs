@@ -9,7 +9,7 @@ use coordproto::jetstream::StreamInfo;
 use coordproto::jetstream::ages::change_age;
 use coordproto::jetstream::requests::StreamConfig;
 
-use super::{NatsBucket, NatsStore};
+use super::{NatsBucket, NatsStore, age_of};
 use crate::store::{Bucket, OpenError};
 
 /// What one replica of a bucket holds, and its limits.
@@ -65,8 +65,8 @@ impl NatsBucket {
             Ok(config) => Some(BucketSize {
                 records: info.messages,
                 bytes: info.bytes(),
-                max_bytes: (config.max_bytes > 0).then_some(config.max_bytes.unsigned_abs()),
-                age: Some(config.max_age).filter(|age| !age.is_zero()),
+                max_bytes: if config.max_bytes > 0 { Some(config.max_bytes.unsigned_abs()) } else { None },
+                age: age_of(&config),
             }),
         };
     }

@@ -24,7 +24,8 @@ pub async fn page<B: Bucket>(
     mut cursor: PageCursor,
 ) -> Result<(Vec<(Key, KeyVersion)>, Option<PageCursor>), Unknown> {
     let RecordPage { entries, is_last } = next_page(bucket, &mut cursor).await?;
-    Ok((entries, (!is_last).then_some(cursor)))
+    let next = if is_last { None } else { Some(cursor) };
+    Ok((entries, next))
 }
 
 /// Writes records without a condition, so that their revisions have their order. It starts no write after `until`.
@@ -52,7 +53,8 @@ pub async fn fill_front<B: Bucket>(
     // Tokio would suspend the writes beyond the task's budget, and resume them in another order.
     let sent = unconstrained(join_all(records.iter().map(|(key, write)| put(bucket, key, write, until)))).await;
     let revisions = sent.into_iter().collect::<Result<Vec<u64>, Error>>()?;
-    Ok(revisions.chunk_by(|earlier, later| earlier < later).next().map_or(0, <[u64]>::len))
+    let in_order = revisions.chunk_by(|earlier, later| earlier < later).next().unwrap_or_default();
+    Ok(in_order.len())
 }
 
 async fn put<B: Bucket>(bucket: &B, key: &Key, write: &WriteContent, until: Instant) -> Result<u64, Error> {
@@ -143,11 +145,11 @@ mod tests {
         const STEP: Duration = Duration::from_millis(1);
         for (scan, keeps_up) in [(Fault::None, true), (Fault::Slow(STEP * 10), false)] {
             let b = ScriptedBucket::new().await;
-            b.befalls(BucketVerb::Drain, [Fault::Delay(STEP * 10); 2]);
+            b.inject(BucketVerb::Drain, [Fault::Delay(STEP * 10); 2]);
             if !keeps_up {
-                b.befalls(BucketVerb::Put, [Fault::Delay(STEP * 10); 1000]);
+                b.inject(BucketVerb::Put, [Fault::Delay(STEP * 10); 1000]);
             }
-            b.befalls(BucketVerb::KeyScan, [scan]);
+            b.inject(BucketVerb::KeyScan, [scan]);
             let rewrites = async {
                 for _ in 0..60_000 {
                     b.put(WriteContent::Removal).await;

@@ -70,27 +70,29 @@ struct RequestCounters {
 }
 
 impl RequestCounters {
-    fn records(&self, key: &str, count: u64) {
+    fn count_records(&self, key: &str, count: u64) {
         let class = key.split('.').next().unwrap_or_default();
         *self.records.lock().entry(class.to_owned()).or_default() += count;
     }
 
-    fn entries(&self, entries: &[(Key, KeyVersion)]) {
-        entries.iter().for_each(|(key, _)| self.records(key.as_str(), 1));
+    fn count_entries(&self, entries: &[(Key, KeyVersion)]) {
+        for (key, _) in entries {
+            self.count_records(key.as_str(), 1);
+        }
     }
 }
 
 /// Counts the calls to a store and to every bucket opened through it.
 #[derive(Clone)]
 pub struct CountingStore<T> {
-    below: T,
+    inner: T,
     counters: Arc<RequestCounters>,
 }
 
 impl<S: Store> CountingStore<S> {
     /// Counts the requests to `store`.
     pub fn new(store: S) -> CountingStore<S> {
-        CountingStore { below: store, counters: Arc::default() }
+        CountingStore { inner: store, counters: Arc::default() }
     }
 
     /// How many records of a class were asked for or delivered since the last call. A name in an index counts as a record.
@@ -101,17 +103,17 @@ impl<S: Store> CountingStore<S> {
     /// The requests since the last call.
     pub fn take(&self) -> RequestCounts {
         let take = |counter: &AtomicU64| counter.swap(0, Ordering::Relaxed);
-        let c = &self.counters;
+        let counters = &self.counters;
         RequestCounts {
-            read: take(&c.read),
-            put: take(&c.put),
-            purge: take(&c.purge),
-            index: take(&c.index),
-            pass: take(&c.pass),
-            copy: take(&c.copy),
-            drain: take(&c.drain),
-            standing: take(&c.standing),
-            asked: take(&c.asked),
+            read: take(&counters.read),
+            put: take(&counters.put),
+            purge: take(&counters.purge),
+            index: take(&counters.index),
+            pass: take(&counters.pass),
+            copy: take(&counters.copy),
+            drain: take(&counters.drain),
+            standing: take(&counters.standing),
+            asked: take(&counters.asked),
         }
     }
 }
@@ -120,19 +122,19 @@ impl<S: Store> Store for CountingStore<S> {
     type Bucket = CountingStore<S::Bucket>;
 
     fn broadcast(&self) -> Broadcast {
-        self.below.broadcast()
+        self.inner.broadcast()
     }
 
     fn bursts(&self) -> Bursts {
-        self.below.bursts()
+        self.inner.bursts()
     }
 
     fn connection(&self) -> Option<&Jetstream> {
-        self.below.connection()
+        self.inner.connection()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<CountingStore<S::Bucket>, OpenError> {
-        Ok(CountingStore { below: self.below.open(spec).await?, counters: self.counters.clone() })
+        Ok(CountingStore { inner: self.inner.open(spec).await?, counters: self.counters.clone() })
     }
 }
 
@@ -140,39 +142,39 @@ impl<B: Bucket> Bucket for CountingStore<B> {
     type KeyScan = B::KeyScan;
 
     fn name(&self) -> &str {
-        self.below.name()
+        self.inner.name()
     }
 
     fn age(&self) -> Option<Duration> {
-        self.below.age()
+        self.inner.age()
     }
 
     fn replicas(&self) -> u8 {
-        self.below.replicas()
+        self.inner.replicas()
     }
 
     fn value_bytes_max(&self) -> usize {
-        self.below.value_bytes_max()
+        self.inner.value_bytes_max()
     }
 
     fn env(&self) -> &Env {
-        self.below.env()
+        self.inner.env()
     }
 
     fn deadline(&self) -> Instant {
-        self.below.deadline()
+        self.inner.deadline()
     }
 
     async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
         self.counters.read.fetch_add(1, Ordering::Relaxed);
-        self.counters.records(key.as_str(), 1);
-        self.below.last(key, at_least, by).await
+        self.counters.count_records(key.as_str(), 1);
+        self.inner.last(key, at_least, by).await
     }
 
     async fn revision(&self, key: &Key, by: Instant) -> Result<u64, Unknown> {
         self.counters.read.fetch_add(1, Ordering::Relaxed);
-        self.counters.records(key.as_str(), 1);
-        self.below.revision(key, by).await
+        self.counters.count_records(key.as_str(), 1);
+        self.inner.revision(key, by).await
     }
 
     async fn send(
@@ -183,111 +185,116 @@ impl<B: Bucket> Bucket for CountingStore<B> {
         by: Instant,
     ) -> Result<SendReply, Error> {
         self.counters.put.fetch_add(1, Ordering::Relaxed);
-        self.below.send(key, write, condition, by).await
+        self.inner.send(key, write, condition, by).await
     }
 
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
         self.counters.purge.fetch_add(1, Ordering::Relaxed);
-        self.below.purge(key, through).await
+        self.inner.purge(key, through).await
     }
 
     async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
         self.counters.purge.fetch_add(1, Ordering::Relaxed);
-        self.below.purge_all(filter, through).await
+        self.inner.purge_all(filter, through).await
     }
 
     async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
-        self.below.raise_age(ages).await
+        self.inner.raise_age(ages).await
     }
 
     async fn index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.counters.index.fetch_add(1, Ordering::Relaxed);
-        self.below.index(filter, by).await.inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))
+        self.inner
+            .index(filter, by)
+            .await
+            .inspect(|index| self.counters.count_records(filter.as_str(), index.len() as u64))
     }
 
     async fn paged_index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
         self.counters.index.fetch_add(1, Ordering::Relaxed);
-        self.below
+        self.inner
             .paged_index(filter, by)
             .await
-            .inspect(|index| self.counters.records(filter.as_str(), index.len() as u64))
+            .inspect(|index| self.counters.count_records(filter.as_str(), index.len() as u64))
     }
 
     async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<B::KeyScan, Unknown> {
         self.counters.pass.fetch_add(1, Ordering::Relaxed);
-        self.below
+        self.inner
             .scan_keys(filter, values, by)
             .await
-            .inspect(|scan| self.counters.records(filter.as_str(), scan.to_deliver()))
+            .inspect(|scan| self.counters.count_records(filter.as_str(), scan.to_deliver()))
     }
 
     async fn scan_after(&self, after: u64, by: Instant) -> Result<B::KeyScan, Unknown> {
         self.counters.pass.fetch_add(1, Ordering::Relaxed);
-        self.below.scan_after(after, by).await.inspect(|scan| self.counters.records(">", scan.to_deliver()))
+        self.inner.scan_after(after, by).await.inspect(|scan| self.counters.count_records(">", scan.to_deliver()))
     }
 
     async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
-        names.iter().for_each(|name| self.counters.records(name, 1));
-        self.below.read_batch(names, by).await
+        for name in names {
+            self.counters.count_records(name, 1);
+        }
+        self.inner.read_batch(names, by).await
     }
 
     async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
         self.counters.drain.fetch_add(1, Ordering::Relaxed);
-        self.below.scan_all(by).await.inspect(|scan| self.counters.entries(&scan.entries))
+        self.inner.scan_all(by).await.inspect(|scan| self.counters.count_entries(&scan.entries))
     }
 
     async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
-        self.below.stream_state(by).await
+        self.inner.stream_state(by).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
-        self.below.term(by).await
+        self.inner.term(by).await
     }
 
     fn reads_by_sequence(&self) -> bool {
-        self.below.reads_by_sequence()
+        self.inner.reads_by_sequence()
     }
 
     async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
         self.counters.standing.fetch_add(1, Ordering::Relaxed);
-        self.below.head(by).await
+        self.inner.head(by).await
     }
 
     async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
-        self.below.tail(filter, after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
+        self.inner.tail(filter, after, most, by).await.inspect(|tail| self.counters.count_entries(&tail.entries))
     }
 
     async fn first_pages(&self, take: &mut (dyn FnMut(StreamTail) + Send), by: Instant) {
         let mut counted = |page: StreamTail| {
-            self.counters.entries(&page.entries);
+            self.counters.count_entries(&page.entries);
             take(page);
         };
-        self.below.first_pages(&mut counted, by).await;
+        self.inner.first_pages(&mut counted, by).await;
     }
 
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         self.counters.copy.fetch_add(1, Ordering::Relaxed);
-        self.below.page_after(after, most, by).await.inspect(|tail| self.counters.entries(&tail.entries))
+        self.inner.page_after(after, most, by).await.inspect(|tail| self.counters.count_entries(&tail.entries))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
         self.counters.asked.fetch_add(1, Ordering::Relaxed);
-        self.below.ask(name, message, by).await
+        self.inner.ask(name, message, by).await
     }
 
     async fn serve(&self, name: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
-        self.below.serve(name).await
+        self.inner.serve(name).await
     }
 
     fn may_be_lost(&self, revision: u64) -> bool {
-        self.below.may_be_lost(revision)
+        self.inner.may_be_lost(revision)
     }
 
     fn notes(&self) -> &BucketNotes {
-        self.below.notes()
+        self.inner.notes()
     }
 }

@@ -26,7 +26,10 @@ pub async fn create<B: Bucket>(bucket: &B, key: &Key, value: Bytes) -> Result<Cr
     let (existing, after) =
         created.await.map_err(|error| error.during("create", format!("{} {key}", bucket.name())))?;
     let revision = after.revision();
-    Ok(existing.map_or(CreateAnswer::Created(revision), |record| CreateAnswer::Exists(Row { record, revision })))
+    Ok(match existing {
+        Some(record) => CreateAnswer::Exists(Row { record, revision }),
+        None => CreateAnswer::Created(revision),
+    })
 }
 
 #[cfg(test)]
@@ -47,8 +50,8 @@ mod tests {
     async fn create_writes_where_nothing_stands_and_over_a_marker() {
         let b = ScriptedBucket::new().await;
         let CreateAnswer::Created(first) = create_as(&b, "1").await.unwrap() else { panic!("it is free") };
-        let stands = CreateAnswer::Exists(Row { record: "1".into(), revision: first });
-        assert_eq!(create_as(&b, "2").await.unwrap(), stands);
+        let exists = CreateAnswer::Exists(Row { record: "1".into(), revision: first });
+        assert_eq!(create_as(&b, "2").await.unwrap(), exists);
         let marker = b.put(WriteContent::Removal).await;
         assert_eq!(create_as(&b, "3").await.unwrap(), CreateAnswer::Created(marker + 1));
         b.raw.purge(&b.key, marker + 1).await.unwrap();
@@ -59,20 +62,20 @@ mod tests {
     async fn many_creates_over_a_marker_have_one_winner() {
         let b = ScriptedBucket::new().await;
         b.put(WriteContent::Removal).await;
-        let told = join_all((0..16).map(|_| create_as(&b, "x"))).await;
-        let created = told.iter().filter(|told| matches!(told, Ok(CreateAnswer::Created(_)))).count();
-        assert_eq!(created, 1, "{told:?}");
-        assert!(told.iter().all(Result::is_ok), "{told:?}");
+        let answers = join_all((0..16).map(|_| create_as(&b, "x"))).await;
+        let created = answers.iter().filter(|answer| matches!(answer, Ok(CreateAnswer::Created(_)))).count();
+        assert_eq!(created, 1, "{answers:?}");
+        assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     }
 
     #[tokio::test]
     async fn create_without_an_answer_is_unknown() {
         let b = ScriptedBucket::new().await;
-        b.befalls(BucketVerb::Put, [Fault::DropReply]);
+        b.inject(BucketVerb::Put, [Fault::DropReply]);
         let lost = unknown(create_as(&b, "1").await);
         assert_eq!((lost.op, &*lost.resource, lost.landing), ("create", "b k", Landing::InFlight));
-        assert_eq!(b.stands().await.as_deref(), Some(&b"1"[..]));
-        b.befalls(BucketVerb::Read, [Fault::DropRequest]);
+        assert_eq!(b.current_value().await.as_deref(), Some(&b"1"[..]));
+        b.inject(BucketVerb::Read, [Fault::DropRequest]);
         assert_eq!(unknown(create_as(&b, "2").await).landing, Landing::InFlight, "it may have met its own write");
     }
 

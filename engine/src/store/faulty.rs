@@ -2,7 +2,7 @@
 //!
 //! The test's function chooses the fault for each call, or a seed does. The real store shows every one of these faults.
 
-mod pass;
+mod scan;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ use crate::bursts::Bursts;
 use crate::env::{Env, Instant};
 use crate::jetstream::Jetstream;
 use crate::tasks;
-pub use pass::FaultyPass;
+pub use scan::FaultyScan;
 
 /// The fault of one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +42,8 @@ pub enum Fault {
     Late(Duration),
     /// The request is sent this much later, so that a later one may overtake it.
     Delay(Duration),
-    /// A member that is behind answers a read, and a deposed leader refuses a write. A scan delivers older versions first. An
-    /// index, a head and a copy repeat their first result. A full scan and a tail lack the newest record.
+    /// A stale member answers a read, and a deposed leader refuses a write. A scan delivers older versions first. An
+    /// index, a head and a batch repeat their first result. A full scan and a tail lack the newest record.
     Stale,
     /// A member whose replica is from before the key answers a read: no record.
     Before,
@@ -60,7 +60,7 @@ pub enum Fault {
     ClockAhead(Duration),
     /// A write exceeds the limit of a broker that is configured with a very low one. Nothing is sent.
     TooLarge,
-    /// After this many deliveries, a scan reports that none are pending. A full scan, a tail and a copy contain this many of the
+    /// After this many deliveries, a scan reports that none are pending. A full scan, a tail and a batch contain this many of the
     /// oldest records, and the newest.
     Split(usize),
     /// A scan stops after this many deliveries. A full scan does not end.
@@ -125,27 +125,28 @@ type FaultChooser = futures_util::lock::Mutex<dyn FnMut(&BucketCall<'_>) -> Faul
 struct FaultScript {
     choose: Mutex<Arc<FaultChooser>>,
     loses_message: Mutex<LosesMessage>,
-    /// For every key, the oldest version seen that is no longer the newest.
-    past: Mutex<HashMap<(String, Key), EarlierReplies>>,
-    /// The first index of every filter.
-    indexes: Mutex<HashMap<String, KeyIndex>>,
-    copies: Mutex<HashMap<String, BatchRead>>,
-    heads: Mutex<HashMap<String, Option<StreamHead>>>,
+    /// The versions that reads have returned, by bucket and key.
+    earlier_replies: Mutex<HashMap<(String, Key), EarlierReplies>>,
+    /// The first reply to each request for an index, a batch or a head. [`Fault::Stale`] repeats it.
+    first_indexes: Mutex<HashMap<String, KeyIndex>>,
+    first_batches: Mutex<HashMap<String, BatchRead>>,
+    first_heads: Mutex<HashMap<String, Option<StreamHead>>>,
     /// Late writes not yet sent.
-    late: AtomicUsize,
+    late_writes: AtomicUsize,
     env: Env,
 }
 
 #[derive(Default)]
 struct EarlierReplies {
-    old: Option<NewestVersion>,
+    /// The oldest version seen that is no longer the newest.
+    stale_version: Option<NewestVersion>,
     newest: Option<NewestVersion>,
 }
 
 /// A store with faults in all of its buckets.
 #[derive(Clone)]
 pub struct FaultyStore<T> {
-    below: T,
+    inner: T,
     script: Arc<FaultScript>,
 }
 
@@ -155,33 +156,33 @@ impl<S: Store> FaultyStore<S> {
         let script = FaultScript {
             choose: Mutex::new(Arc::new(futures_util::lock::Mutex::new(choose))),
             loses_message: Mutex::new(Arc::new(|_| false)),
-            past: Mutex::default(),
-            indexes: Mutex::default(),
-            copies: Mutex::default(),
-            heads: Mutex::default(),
-            late: AtomicUsize::new(0),
+            earlier_replies: Mutex::default(),
+            first_indexes: Mutex::default(),
+            first_batches: Mutex::default(),
+            first_heads: Mutex::default(),
+            late_writes: AtomicUsize::new(0),
             env,
         };
-        FaultyStore { below: store, script: Arc::new(script) }
+        FaultyStore { inner: store, script: Arc::new(script) }
     }
 
     /// Faults drawn from the randomness of `env`.
-    pub fn seeded(store: S, env: Env, odds: FaultRates) -> FaultyStore<S> {
+    pub fn seeded(store: S, env: Env, rates: FaultRates) -> FaultyStore<S> {
         let draws = env.clone();
         FaultyStore::new(store, env, move |_| {
             let mut draw = draws.below(1000);
-            let wait = draws.jitter(odds.wait);
-            for (odds, fault) in [
-                (odds.drop_request, Fault::DropRequest),
-                (odds.drop_reply, Fault::DropReply),
-                (odds.late, Fault::Late(wait)),
-                (odds.delay, Fault::Delay(wait)),
-                (odds.stale, Fault::Stale),
+            let wait = draws.jitter(rates.wait);
+            for (rate, fault) in [
+                (rates.drop_request, Fault::DropRequest),
+                (rates.drop_reply, Fault::DropReply),
+                (rates.late, Fault::Late(wait)),
+                (rates.delay, Fault::Delay(wait)),
+                (rates.stale, Fault::Stale),
             ] {
-                if draw < odds {
+                if draw < rate {
                     return fault;
                 }
-                draw -= odds;
+                draw -= rate;
             }
             Fault::None
         })
@@ -205,7 +206,7 @@ impl<S: Store> FaultyStore<S> {
 
     /// How many late writes have not arrived yet.
     pub fn late_writes(&self) -> usize {
-        self.script.late.load(Ordering::Acquire)
+        self.script.late_writes.load(Ordering::Acquire)
     }
 }
 
@@ -214,43 +215,43 @@ impl<S: Store> Store for FaultyStore<S> {
 
     fn broadcast(&self) -> Broadcast {
         let script = self.script.clone();
-        self.below.broadcast().losing(Arc::new(move |subject| script.loses_message.lock()(subject)))
+        self.inner.broadcast().losing(Arc::new(move |subject| script.loses_message.lock()(subject)))
     }
 
     fn bursts(&self) -> Bursts {
-        self.below.bursts()
+        self.inner.bursts()
     }
 
     fn connection(&self) -> Option<&Jetstream> {
-        self.below.connection()
+        self.inner.connection()
     }
 
     async fn open(&self, spec: &BucketSpec) -> Result<FaultyStore<S::Bucket>, OpenError> {
-        Ok(FaultyStore { below: self.below.open(spec).await?, script: self.script.clone() })
+        Ok(FaultyStore { inner: self.inner.open(spec).await?, script: self.script.clone() })
     }
 }
 
 impl<B: Bucket> FaultyStore<B> {
     async fn fault(&self, verb: BucketVerb, about: &str) -> Fault {
-        self.chosen(&BucketCall { bucket: self.below.name(), verb, about, value: None, named: false }).await
+        self.choose_fault(&BucketCall { bucket: self.inner.name(), verb, about, value: None, named: false }).await
     }
 
-    async fn chosen(&self, call: &BucketCall<'_>) -> Fault {
+    async fn choose_fault(&self, call: &BucketCall<'_>) -> Fault {
         let choose = self.script.choose.lock().clone();
         choose.lock().await(call)
     }
 
-    fn lost(&self, op: &'static str, about: &str) -> Unknown {
-        Unknown::settled(op, format!("{} {about}", self.below.name()), Cause::Timeout)
+    fn timeout(&self, op: &'static str, about: &str) -> Unknown {
+        Unknown::settled(op, format!("{} {about}", self.inner.name()), Cause::Timeout)
     }
 
-    /// Sends a read, or loses it.
-    async fn ask<T>(
+    /// Runs a request that is not a write, unless the fault loses or delays it. The caller applies all other faults.
+    async fn transmit<T>(
         &self,
         fault: Fault,
         op: &'static str,
         about: &str,
-        ask: impl Future<Output = Result<T, Unknown>> + Send,
+        request: impl Future<Output = Result<T, Unknown>> + Send,
     ) -> Result<T, Unknown> {
         match fault {
             Fault::None
@@ -266,109 +267,110 @@ impl<B: Bucket> FaultyStore<B> {
             | Fault::Silent(_)
             | Fault::Broken(_)
             | Fault::Slow(_)
-            | Fault::Replay => ask.await,
-            Fault::DropRequest | Fault::Late(_) => Err(self.lost(op, about)),
+            | Fault::Replay => request.await,
+            Fault::DropRequest | Fault::Late(_) => Err(self.timeout(op, about)),
             Fault::DropReply => {
-                let _lost = ask.await;
-                Err(self.lost(op, about))
+                let _lost = request.await;
+                Err(self.timeout(op, about))
             }
             Fault::Delay(wait) => {
                 self.script.env.sleep(wait).await;
-                ask.await
+                request.await
             }
         }
     }
 
     /// The broker processes a write even if its caller no longer waits.
     fn send_late(&self, key: &Key, write: WriteContent, condition: Option<WriteCondition>, wait: Duration) {
-        let below = self.below.clone();
+        let inner = self.inner.clone();
         let key = key.clone();
         let script = self.script.clone();
-        script.late.fetch_add(1, Ordering::AcqRel);
+        script.late_writes.fetch_add(1, Ordering::AcqRel);
         tasks::detach(async move {
             script.env.sleep(wait).await;
-            let _unheard = below.send(&key, write, condition, below.deadline()).await;
-            script.late.fetch_sub(1, Ordering::AcqRel);
+            let _unheard = inner.send(&key, write, condition, inner.deadline()).await;
+            script.late_writes.fetch_sub(1, Ordering::AcqRel);
         });
     }
 
-    async fn ask_index(
+    async fn index_with_fault(
         &self,
         filter: &KeyFilter,
-        below: impl Future<Output = Result<KeyIndex, Unknown>> + Send,
+        request: impl Future<Output = Result<KeyIndex, Unknown>> + Send,
     ) -> Result<KeyIndex, Unknown> {
         let fault = self.fault(BucketVerb::Index, filter.as_str()).await;
-        let mut index = self.ask(fault, "index", filter.as_str(), below).await?;
+        let mut index = self.transmit(fault, "index", filter.as_str(), request).await?;
         if let Fault::ClockAhead(ahead) = fault {
             index.clock += ahead;
         }
-        let mut first = self.script.indexes.lock();
-        let first = first.entry(self.named(filter.as_str())).or_insert_with(|| index.clone());
+        let mut first = self.script.first_indexes.lock();
+        let first = first.entry(self.resource(filter.as_str())).or_insert_with(|| index.clone());
         Ok(if fault == Fault::Stale { first.clone() } else { index })
     }
 
-    fn named(&self, about: &str) -> String {
-        format!("{} {about}", self.below.name())
+    fn resource(&self, about: &str) -> String {
+        format!("{} {about}", self.inner.name())
     }
 }
 
 impl FaultScript {
     fn remember(&self, bucket: &str, key: &Key, last: Option<&NewestVersion>) {
-        let mut past = self.past.lock();
-        let past = past.entry((bucket.to_owned(), key.clone())).or_default();
+        let mut by_key = self.earlier_replies.lock();
+        let replies = by_key.entry((bucket.to_owned(), key.clone())).or_default();
         let revision = |last: Option<&NewestVersion>| last.map(|last| last.version.revision);
-        if revision(past.newest.as_ref()) != revision(last) {
-            let before = past.newest.take();
-            past.old = past.old.take().or(before);
-            past.newest = last.cloned();
+        if revision(replies.newest.as_ref()) != revision(last) {
+            if replies.stale_version.is_none() {
+                replies.stale_version = replies.newest.take();
+            }
+            replies.newest = last.cloned();
         }
     }
 
-    fn old(&self, bucket: &str, key: &Key) -> Option<NewestVersion> {
-        self.past.lock().get(&(bucket.to_owned(), key.clone()))?.old.clone()
+    fn stale_version(&self, bucket: &str, key: &Key) -> Option<NewestVersion> {
+        self.earlier_replies.lock().get(&(bucket.to_owned(), key.clone()))?.stale_version.clone()
     }
 }
 
 impl<B: Bucket> Bucket for FaultyStore<B> {
-    type KeyScan = FaultyPass<B::KeyScan>;
+    type KeyScan = FaultyScan<B::KeyScan>;
 
     fn name(&self) -> &str {
-        self.below.name()
+        self.inner.name()
     }
 
     fn age(&self) -> Option<Duration> {
-        self.below.age()
+        self.inner.age()
     }
 
     fn replicas(&self) -> u8 {
-        self.below.replicas()
+        self.inner.replicas()
     }
 
     fn value_bytes_max(&self) -> usize {
-        self.below.value_bytes_max()
+        self.inner.value_bytes_max()
     }
 
     fn env(&self) -> &Env {
-        self.below.env()
+        self.inner.env()
     }
 
     fn deadline(&self) -> Instant {
-        self.below.deadline()
+        self.inner.deadline()
     }
 
     async fn last(&self, key: &Key, at_least: u64, by: Instant) -> Result<Option<NewestVersion>, Unknown> {
         let fault = self.fault(BucketVerb::Read, key.as_str()).await;
         if fault == Fault::Stale
-            && let Some(old) = self.script.old(self.name(), key)
+            && let Some(stale) = self.script.stale_version(self.name(), key)
             // An older version is no answer: the caller waits for another member.
-            && old.version.revision >= at_least
+            && stale.version.revision >= at_least
         {
-            return Ok(Some(old));
+            return Ok(Some(stale));
         }
         if fault == Fault::Before {
             return Ok(None);
         }
-        let last = self.ask(fault, "read", key.as_str(), self.below.last(key, at_least, by)).await?;
+        let last = self.transmit(fault, "read", key.as_str(), self.inner.last(key, at_least, by)).await?;
         self.script.remember(self.name(), key, last.as_ref());
         Ok(last)
     }
@@ -380,19 +382,19 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
         condition: Option<WriteCondition>,
         by: Instant,
     ) -> Result<SendReply, Error> {
-        let carried = match &write {
+        let value = match &write {
             WriteContent::Value(value) => Some(&value[..]),
             WriteContent::Removal => None,
         };
-        let resource = || format!("{} {key}", self.below.name());
+        let resource = || format!("{} {key}", self.inner.name());
         let named = condition.as_ref().is_some_and(|condition| condition.attempt.is_some());
-        let bucket = self.below.name();
+        let bucket = self.inner.name();
         let about = key.as_str();
-        match self.chosen(&BucketCall { bucket, verb: BucketVerb::Put, about, value: carried, named }).await {
+        match self.choose_fault(&BucketCall { bucket, verb: BucketVerb::Put, about, value, named }).await {
             Fault::None => {}
             Fault::DropRequest => return Err(Unknown::in_flight("put", resource(), Cause::Timeout).into()),
             Fault::DropReply => {
-                let _lost = self.below.send(key, write, condition, by).await?;
+                let _lost = self.inner.send(key, write, condition, by).await?;
                 return Err(Unknown::in_flight("put", resource(), Cause::Timeout).into());
             }
             Fault::Late(wait) => {
@@ -402,18 +404,18 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
             // Only a write with a condition can be refused.
             Fault::InProcess if condition.is_some() => return Ok(SendReply::Refused(WriteRefusal::Doubtful)),
             Fault::RefusedEarly(wait) if condition.is_some() => {
-                check_value(&self.below, key, &write)?;
+                check_value(&self.inner, key, &write)?;
                 self.send_late(key, write, condition, wait);
                 return Ok(SendReply::Refused(WriteRefusal::Doubtful));
             }
             Fault::Refused if condition.is_some() => {
-                return Ok(match self.below.send(key, write, condition, by).await? {
+                return Ok(match self.inner.send(key, write, condition, by).await? {
                     SendReply::Stored(_) => SendReply::Refused(WriteRefusal::Doubtful),
                     refused => refused,
                 });
             }
             Fault::RefusedAsNewer if condition.is_some() => {
-                return Ok(match self.below.send(key, write, condition, by).await? {
+                return Ok(match self.inner.send(key, write, condition, by).await? {
                     SendReply::Stored(revision) => SendReply::Refused(WriteRefusal::Newer(revision)),
                     refused => refused,
                 });
@@ -429,44 +431,40 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
             | Fault::Slow(_)
             | Fault::Replay => {}
             Fault::Stale => {
-                if let (Some(condition), Some(old)) = (&condition, self.script.old(self.name(), key))
-                    && old.version.revision < condition.over
+                if let Some(condition) = &condition
+                    && let Some(stale) = self.script.stale_version(self.name(), key)
+                    && stale.version.revision < condition.over
                 {
                     return Ok(SendReply::Refused(WriteRefusal::Doubtful));
                 }
             }
         }
-        self.below.send(key, write, condition, by).await
+        self.inner.send(key, write, condition, by).await
     }
 
     async fn purge(&self, key: &Key, through: u64) -> Result<u64, Unknown> {
-        self.ask(
-            self.fault(BucketVerb::Purge, key.as_str()).await,
-            "purge",
-            key.as_str(),
-            self.below.purge(key, through),
-        )
-        .await
-        .map_err(|unknown| Unknown { landing: coordproto::answer::Landing::InFlight, ..unknown })
+        let fault = self.fault(BucketVerb::Purge, key.as_str()).await;
+        let purged = self.transmit(fault, "purge", key.as_str(), self.inner.purge(key, through)).await;
+        purged.map_err(|unknown| Unknown { landing: coordproto::answer::Landing::InFlight, ..unknown })
     }
 
     async fn purge_all(&self, filter: &KeyFilter, through: u64) -> Result<(), Unknown> {
         let about = filter.as_str();
-        let purge = self.below.purge_all(filter, through);
-        let purged = self.ask(self.fault(BucketVerb::Purge, about).await, "purge", about, purge).await;
+        let purge = self.inner.purge_all(filter, through);
+        let purged = self.transmit(self.fault(BucketVerb::Purge, about).await, "purge", about, purge).await;
         purged.map_err(|unknown| unknown.after(coordproto::answer::Landing::InFlight))
     }
 
     async fn raise_age(&self, ages: BucketAges) -> Result<(), Unknown> {
-        self.below.raise_age(ages).await
+        self.inner.raise_age(ages).await
     }
 
     async fn index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
-        self.ask_index(filter, self.below.index(filter, by)).await
+        self.index_with_fault(filter, self.inner.index(filter, by)).await
     }
 
     async fn paged_index(&self, filter: &KeyFilter, by: Instant) -> Result<KeyIndex, Unknown> {
-        self.ask_index(filter, self.below.paged_index(filter, by)).await
+        self.index_with_fault(filter, self.inner.paged_index(filter, by)).await
     }
 
     async fn scan_keys(
@@ -474,34 +472,32 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
         filter: &KeyFilter,
         values: ScanValues,
         by: Instant,
-    ) -> Result<FaultyPass<B::KeyScan>, Unknown> {
+    ) -> Result<FaultyScan<B::KeyScan>, Unknown> {
         let fault = self.fault(BucketVerb::KeyScan, filter.as_str()).await;
-        let below = self.ask(fault, "pass", filter.as_str(), self.below.scan_keys(filter, values, by)).await?;
-        Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
+        let scan = self.transmit(fault, "pass", filter.as_str(), self.inner.scan_keys(filter, values, by)).await?;
+        Ok(FaultyScan::new(scan, self.name().to_owned(), self.script.clone(), fault))
     }
 
-    async fn scan_after(&self, after: u64, by: Instant) -> Result<FaultyPass<B::KeyScan>, Unknown> {
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<FaultyScan<B::KeyScan>, Unknown> {
         let fault = self.fault(BucketVerb::KeyScan, ">").await;
-        let below = self.ask(fault, "pass", ">", self.below.scan_after(after, by)).await?;
-        Ok(FaultyPass::new(below, self.name().to_owned(), self.script.clone(), fault))
+        let scan = self.transmit(fault, "pass", ">", self.inner.scan_after(after, by)).await?;
+        Ok(FaultyScan::new(scan, self.name().to_owned(), self.script.clone(), fault))
     }
 
     async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         let about = names.join(" ");
         let fault = self.fault(BucketVerb::Copy, &about).await;
-        let copy = self.ask(fault, "copy", &about, self.below.read_batch(names, by)).await?;
-        let mut first = self.script.copies.lock();
-        let first = first.entry(self.named(&about)).or_insert_with(|| copy.clone());
-        Ok(match (fault, copy) {
+        let batch = self.transmit(fault, "copy", &about, self.inner.read_batch(names, by)).await?;
+        let mut first = self.script.first_batches.lock();
+        let first = first.entry(self.resource(&about)).or_insert_with(|| batch.clone());
+        Ok(match (fault, batch) {
             (Fault::Stale, _) => first.clone(),
-            (Fault::Split(most), BatchRead::Whole(mut held)) => {
-                held.entries.sort_unstable_by_key(|(_, version)| version.revision);
-                let newest = held.entries.pop();
-                held.entries.truncate(most);
-                held.entries.extend(newest);
-                BatchRead::Whole(held)
+            (Fault::Split(count), BatchRead::Whole(mut snapshot)) => {
+                snapshot.entries.sort_unstable_by_key(|(_, version)| version.revision);
+                keep_oldest_and_newest(&mut snapshot.entries, count);
+                BatchRead::Whole(snapshot)
             }
-            (_, copy) => copy,
+            (_, batch) => batch,
         })
     }
 
@@ -510,7 +506,7 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
         match fault {
             Fault::Silent(_) => {
                 self.script.env.sleep_until(by).await;
-                return Err(self.lost("drain", ""));
+                return Err(self.timeout("drain", ""));
             }
             Fault::Broken(_) => {
                 let cause = Cause::Garbage("a delivery is missing".into());
@@ -518,103 +514,108 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
             }
             _ => {}
         }
-        let mut drained = self.ask(fault, "drain", "", self.below.scan_all(by)).await?;
+        let mut scan = self.transmit(fault, "drain", "", self.inner.scan_all(by)).await?;
         match fault {
             Fault::Stale => {
                 // The member lacks the newest record, and replied before it was written.
-                drained.entries.pop();
-                drained.last = drained.entries.last().map_or(0, |(_, newest)| newest.revision);
+                scan.entries.pop();
+                scan.last = scan.entries.last().map_or(0, |(_, newest)| newest.revision);
             }
             // The member's store is unreadable from there on, except for the newest record.
-            Fault::Split(most) => {
-                let newest = drained.entries.pop();
-                drained.entries.truncate(most);
-                drained.entries.extend(newest);
-            }
-            Fault::Replay => drained.entries.extend(drained.entries.clone()),
+            Fault::Split(count) => keep_oldest_and_newest(&mut scan.entries, count),
+            Fault::Replay => scan.entries.extend(scan.entries.clone()),
             _ => {}
         }
-        Ok(drained)
+        Ok(scan)
     }
 
     async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
-        self.ask(self.fault(BucketVerb::StreamState, "").await, "standing", "", self.below.stream_state(by)).await
+        self.transmit(self.fault(BucketVerb::StreamState, "").await, "standing", "", self.inner.stream_state(by)).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
-        self.ask(self.fault(BucketVerb::StreamState, "").await, "term", "", self.below.term(by)).await
+        self.transmit(self.fault(BucketVerb::StreamState, "").await, "term", "", self.inner.term(by)).await
     }
 
     fn reads_by_sequence(&self) -> bool {
-        self.below.reads_by_sequence()
+        self.inner.reads_by_sequence()
     }
 
     async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
         let fault = self.fault(BucketVerb::StreamState, "").await;
-        let head = self.ask(fault, "head", "", self.below.head(by)).await?;
-        let mut first = self.script.heads.lock();
-        let first = first.entry(self.named("")).or_insert_with(|| head.clone());
+        let head = self.transmit(fault, "head", "", self.inner.head(by)).await?;
+        let mut first = self.script.first_heads.lock();
+        let first = first.entry(self.resource("")).or_insert_with(|| head.clone());
         Ok(if fault == Fault::Stale { first.clone() } else { head })
     }
 
     async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         let fault = self.fault(BucketVerb::Drain, filter.as_str()).await;
-        Ok(spoiled(self.ask(fault, "tail", filter.as_str(), self.below.tail(filter, after, most, by)).await?, fault))
+        let tail = self.transmit(fault, "tail", filter.as_str(), self.inner.tail(filter, after, most, by)).await?;
+        Ok(tail_with_fault(tail, fault))
     }
 
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
         let fault = self.fault(BucketVerb::Drain, ">").await;
-        Ok(spoiled(self.ask(fault, "tail", ">", self.below.page_after(after, most, by)).await?, fault))
+        let tail = self.transmit(fault, "tail", ">", self.inner.page_after(after, most, by)).await?;
+        Ok(tail_with_fault(tail, fault))
     }
 
     async fn ask(&self, name: &str, message: Bytes, by: Instant) -> Result<Bytes, Unknown> {
         let fault = self.fault(BucketVerb::Ask, name).await;
         match fault {
             Fault::DropRequest => {}
-            Fault::DropReply => drop(self.below.ask(name, message, by).await),
+            Fault::DropReply => {
+                let _lost = self.inner.ask(name, message, by).await;
+            }
             Fault::Late(wait) => {
-                let below = self.below.clone();
+                let inner = self.inner.clone();
                 let name = name.to_owned();
                 let script = self.script.clone();
-                script.late.fetch_add(1, Ordering::AcqRel);
+                script.late_writes.fetch_add(1, Ordering::AcqRel);
                 tasks::detach(async move {
                     script.env.sleep(wait).await;
-                    let _unheard = below.ask(&name, message, below.deadline()).await;
-                    script.late.fetch_sub(1, Ordering::AcqRel);
+                    let _unheard = inner.ask(&name, message, inner.deadline()).await;
+                    script.late_writes.fetch_sub(1, Ordering::AcqRel);
                 });
             }
             Fault::Delay(wait) => {
                 self.script.env.sleep(wait).await;
-                return self.below.ask(name, message, by).await;
+                return self.inner.ask(name, message, by).await;
             }
-            _ => return self.below.ask(name, message, by).await,
+            _ => return self.inner.ask(name, message, by).await,
         }
         self.script.env.sleep_until(by).await;
-        Err(self.lost("ask", name))
+        Err(self.timeout("ask", name))
     }
 
     async fn serve(&self, name: &str) -> Result<BoxStream<'static, IncomingRequest>, Unknown> {
-        self.below.serve(name).await
+        self.inner.serve(name).await
     }
 
     fn may_be_lost(&self, revision: u64) -> bool {
-        self.below.may_be_lost(revision)
+        self.inner.may_be_lost(revision)
     }
 
     fn notes(&self) -> &BucketNotes {
-        self.below.notes()
+        self.inner.notes()
     }
 }
 
-fn spoiled(mut tail: StreamTail, fault: Fault) -> StreamTail {
+fn tail_with_fault(mut tail: StreamTail, fault: Fault) -> StreamTail {
     match fault {
-        Fault::Stale => drop(tail.entries.pop()),
-        Fault::Split(most) => {
-            let newest = tail.entries.pop();
-            tail.entries.truncate(most);
-            tail.entries.extend(newest);
+        Fault::Stale => {
+            tail.entries.pop();
         }
+        Fault::Split(count) => keep_oldest_and_newest(&mut tail.entries, count),
         _ => {}
     }
     tail
+}
+
+/// Applies [`Fault::Split`] to entries in the order of their revisions: keeps the first `oldest`, and the last one.
+fn keep_oldest_and_newest<T>(entries: &mut Vec<T>, oldest: usize) {
+    let newest = entries.pop();
+    entries.truncate(oldest);
+    entries.extend(newest);
 }

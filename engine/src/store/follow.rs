@@ -186,9 +186,10 @@ fn open<B: Bucket>(slot: &SlotBucket<B>, filter: &KeyFilter, by_quorum: bool, at
 
 /// The wait after this many consecutive failures: none at first, then jittered and doubling.
 fn reopen_wait(env: &Env, failed_openings: u32) -> Duration {
-    failed_openings
-        .checked_sub(1)
-        .map_or(Duration::ZERO, |waits| Backoff::new(REOPEN_WAIT_MIN, REOPEN_WAIT_MAX).after(waits, env))
+    if failed_openings == 0 {
+        return Duration::ZERO;
+    }
+    Backoff::new(REOPEN_WAIT_MIN, REOPEN_WAIT_MAX).after(failed_openings - 1, env)
 }
 
 #[cfg(test)]
@@ -204,20 +205,20 @@ mod tests {
     use super::super::{BucketSpec, ExpectedRevision, PutAnswer, Store, WriteContent};
     use super::*;
 
-    type Bucketed = FaultyStore<MemoryBucket>;
+    type FaultyBucket = FaultyStore<MemoryBucket>;
 
     fn text(_: &Key, _: u64, value: &Bytes) -> Result<String, Cause> {
         String::from_utf8(value.to_vec()).map_err(|error| Cause::Undecodable(error.to_string().into()))
     }
 
-    async fn bucket(env: &Env) -> (FaultyStore<MemoryStore>, Bucketed) {
+    async fn bucket(env: &Env) -> (FaultyStore<MemoryStore>, FaultyBucket) {
         let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), |_| Fault::None);
         let spec = BucketSpec { name: "b".into(), age: None, raise_age: false, replicas: 1 };
         let bucket = store.open(&spec).await.unwrap();
         (store, bucket)
     }
 
-    async fn put(bucket: &Bucketed, name: &str, value: &'static [u8]) -> Key {
+    async fn put(bucket: &FaultyBucket, name: &str, value: &'static [u8]) -> Key {
         let key = Resource::parse(name).unwrap().key().clone();
         let put =
             bucket.put(&key, WriteContent::Value(Bytes::from_static(value)), ExpectedRevision::Any).await.unwrap();
@@ -225,7 +226,7 @@ mod tests {
         key
     }
 
-    fn follow(bucket: &Bucketed) -> RecordWatcher<Bucketed, String> {
+    fn follow(bucket: &FaultyBucket) -> RecordWatcher<FaultyBucket, String> {
         RecordWatcher::new(
             SlotBucket::of_opened(&coordproto::slot::LEASES, bucket.clone()),
             KeyClass::seat().filter(),
@@ -253,9 +254,9 @@ mod tests {
             assert!(bound(n) / 2 <= *wait && *wait <= bound(n) + Duration::from_millis(1), "{waits:?}");
         }
         store.choose(|_| Fault::None);
-        let all =
-            |news| matches!(news, WatchEvent::Snapshot { entries, .. } if entries == [(key.clone(), "1".to_owned())]);
-        assert!(all(follow.next().await));
+        let is_snapshot =
+            |event| matches!(event, WatchEvent::Snapshot { entries, .. } if entries == [(key.clone(), "1".to_owned())]);
+        assert!(is_snapshot(follow.next().await));
 
         // A watch that ends at once counts as a failed opening. One that lasted reopens at once.
         for (life, at_once) in [(Duration::ZERO, false), (REOPEN_WAIT_MAX, true)] {
@@ -264,7 +265,7 @@ mod tests {
             assert!(matches!(follow.next().await, WatchEvent::Interrupted(_)));
             put(&bucket, "seat:a", b"1").await;
             let began = env.now();
-            assert!(all(follow.next().await));
+            assert!(is_snapshot(follow.next().await));
             assert_eq!(env.now().since(began) < REOPEN_WAIT_MAX / 2, at_once, "after a life of {life:?}");
         }
     }
@@ -285,17 +286,17 @@ mod tests {
             _ => Fault::None,
         });
         let mut follow = follow(&bucket);
-        let mut look = async || {
-            for given_up in 0.. {
+        let mut next_event = async || {
+            for cancellations in 0.. {
                 match env.within(env.now() + Duration::from_millis(300), follow.next()).await {
-                    Ok(news) => return (given_up, news),
-                    Err(_) => assert!(given_up < 100, "it never comes"),
+                    Ok(event) => return (cancellations, event),
+                    Err(_) => assert!(cancellations < 100, "it never comes"),
                 }
             }
             unreachable!("it counts for ever")
         };
-        let (given_up, news) = look().await;
-        assert!(given_up > 0 && matches!(news, WatchEvent::Snapshot { entries, .. } if entries.len() == 1));
+        let (cancellations, event) = next_event().await;
+        assert!(cancellations > 0 && matches!(event, WatchEvent::Snapshot { entries, .. } if entries.len() == 1));
         assert_eq!(opened.load(Ordering::Relaxed), 1, "it goes on where it was");
     }
 

@@ -31,13 +31,16 @@ impl StreamLineage {
     /// A loss ends with a new stream, or with another leader that has reached the known sequence.
     pub(super) fn record_description(&mut self, created: Timestamp, leader: &str, last_seq: u64) {
         self.created = Some(created);
-        self.loss.take_if(|loss| {
-            if loss.known.is_replaced_by(created) {
-                return true;
-            }
-            let first_leader = loss.first_leader.get_or_insert_with(|| leader.into());
-            **first_leader != *leader && last_seq >= loss.known.seq()
-        });
+        let Some(loss) = &mut self.loss else { return };
+        if loss.known.is_replaced_by(created) {
+            self.loss = None;
+            return;
+        }
+        let first_leader = loss.first_leader.get_or_insert_with(|| leader.into());
+        let is_other_leader = **first_leader != *leader;
+        if is_other_leader && last_seq >= loss.known.seq() {
+            self.loss = None;
+        }
     }
 }
 

@@ -8,6 +8,7 @@
 //! | backends | [`nats`], [`memory`], and [`any`] for either |
 //! | decorators of a backend | [`counting`], and `faulty` for tests |
 //! | change one record | [`create`], [`replace`], [`modify`], [`remove`], with `settle.rs` for a write in doubt |
+//! | read one record | `newest.rs`, which rejects stale replies |
 //! | read many records | [`listing`] |
 //! | follow changes | [`watch`], and [`follow`], which reopens a watch |
 //! | maintain a whole bucket | [`bulk`], [`sweep`] |
@@ -27,6 +28,7 @@ pub mod listing;
 pub mod memory;
 pub mod modify;
 pub mod nats;
+mod newest;
 mod notes;
 mod opening;
 pub mod operation;
@@ -186,8 +188,8 @@ pub enum BatchRead {
     TooMuch,
 }
 
-/// One member's records under the requested keys and filters at one instant, removal markers included. A missing key may be live: a member
-/// that catches up drops overwritten revisions before it has the new ones.
+/// One member's records under the requested keys and filters at one instant, removal markers included.
+/// A missing key may be live: a member that catches up drops overwritten revisions before it has the new ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaSnapshot {
     /// Each key once.
@@ -323,8 +325,8 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// Starts a scan of all records after sequence `after`, with their values.
     fn scan_after(&self, after: u64, by: Instant) -> impl Future<Output = Result<Self::KeyScan, Unknown>> + Send;
 
-    /// A batched direct get: one member's records under these keys and filters at one instant. One request, without a leader or a consumer. The member
-    /// may be stale, and may lack live keys.
+    /// A batched direct get: one member's records under these keys and filters at one instant.
+    /// One request, without a leader or a consumer. The member may be stale, and may lack live keys.
     fn read_batch(&self, names: &[&str], by: Instant) -> impl Future<Output = Result<BatchRead, Unknown>> + Send;
 
     /// A full scan: all records of one member, and the leader's state of the stream afterwards. It takes one request for every
@@ -452,6 +454,7 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// As [`Bucket::read`], for a key that is usually absent. An absent key costs less, and a present one a second request.
     fn read_rare(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<KeyVersion>, Unknown>> + Send {
         async move {
+            // A probe is not checked against what this process has seen, and does not follow a barrier.
             if self.notes().revision(key) == 0 && !failover::needs_quorum() {
                 match self.revision(key, by).await {
                     Ok(0) => return Ok(None),
@@ -466,9 +469,9 @@ pub trait Bucket: Clone + Send + Sync + 'static {
     /// As [`Bucket::read`], with the data that a change needs, see [`modify::FirstRequest::Found`].
     fn find(&self, key: &Key, by: Instant) -> impl Future<Output = Result<Option<NewestVersion>, Unknown>> + Send {
         if failover::needs_quorum() && self.replicas() > 1 {
-            Either::Left(Box::pin(settle::read_newest_by_quorum(self, key, by)))
+            Either::Left(Box::pin(newest::read_newest_by_quorum(self, key, by)))
         } else {
-            Either::Right(settle::read_newest(self, key, 0, by))
+            Either::Right(newest::read_newest(self, key, 0, by))
         }
     }
 
@@ -605,12 +608,12 @@ pub fn check_value<B: Bucket>(bucket: &B, key: &Key, write: &WriteContent) -> Re
 /// # Errors
 /// As [`check_value`].
 pub fn check_size<B: Bucket>(bucket: &B, key: &Key, bytes: usize) -> Result<(), BadArgument> {
-    let most = bucket.value_bytes_max();
-    if bytes <= most {
+    let limit = bucket.value_bytes_max();
+    if bytes <= limit {
         return Ok(());
     }
     let given = format!("{bytes} bytes for {key} in {}", bucket.name());
-    Err(BadArgument::new("value", given, format!("at most {most} bytes")))
+    Err(BadArgument::new("value", given, format!("at most {limit} bytes")))
 }
 
 #[cfg(test)]

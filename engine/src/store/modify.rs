@@ -10,7 +10,8 @@ use coordproto::attempt::{AttemptId, AttemptTrail};
 use coordproto::key::Key;
 use coordproto::listing::KeyVersion;
 
-use super::settle::{ConditionalWrite, RecognisedBy, WriteOutcome, attempt_header, back_off, read_newest};
+use super::newest::read_newest;
+use super::settle::{ConditionalWrite, RecognisedBy, WriteOutcome, attempt_header, back_off};
 use super::{Bucket, NewestVersion, WriteContent};
 use crate::env::Instant;
 
@@ -147,7 +148,9 @@ pub(crate) async fn change<B: Bucket, T>(
             WriteOutcome::Conflict { found: newer, compared } => {
                 found = newer;
                 conflicts += 1;
-                rounds += u32::from(compared);
+                if compared {
+                    rounds += 1;
+                }
             }
         }
     }
@@ -182,20 +185,20 @@ mod tests {
         std::str::from_utf8(value).unwrap().parse().map_err(|_| Cause::Undecodable("not a number".into()))
     }
 
-    async fn add(b: &ScriptedBucket, begin: FirstRequest, most: u64) -> Result<Result<u64, u64>, Error> {
+    async fn add(b: &ScriptedBucket, begin: FirstRequest, limit: u64) -> Result<Result<u64, u64>, Error> {
         modify(&b.faulty, &b.key, begin, ("add", "k"), |value| {
-            let stands = number(value)?;
-            if stands >= most {
-                return Ok(ModifyStep::Keep(Err(stands)));
+            let current = number(value)?;
+            if current >= limit {
+                return Ok(ModifyStep::Keep(Err(current)));
             }
-            let next = stands + 1;
+            let next = current + 1;
             Ok(ModifyStep::Put(WriteContent::Value(next.to_string().into()), Ok(next)))
         })
         .await
     }
 
-    async fn stands(b: &ScriptedBucket) -> u64 {
-        number(b.stands().await.as_ref()).unwrap()
+    async fn stored_number(b: &ScriptedBucket) -> u64 {
+        number(b.current_value().await.as_ref()).unwrap()
     }
 
     #[tokio::test]
@@ -216,25 +219,25 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn modify_by_many_at_once_counts_each_once() {
         let b = ScriptedBucket::new().await;
-        let told = join_all((0..8).map(|_| add(&b, FirstRequest::Reading, 5))).await;
-        let mut done: Vec<u64> = told.iter().filter_map(|told| told.as_ref().unwrap().ok()).collect();
+        let answers = join_all((0..8).map(|_| add(&b, FirstRequest::Reading, 5))).await;
+        let mut done: Vec<u64> = answers.iter().filter_map(|answer| answer.as_ref().unwrap().ok()).collect();
         done.sort_unstable();
-        assert_eq!((done, stands(&b).await), (vec![1, 2, 3, 4, 5], 5), "{told:?}");
+        assert_eq!((done, stored_number(&b).await), (vec![1, 2, 3, 4, 5], 5), "{answers:?}");
     }
 
     #[tokio::test]
     async fn modify_without_an_answer_is_unknown() {
         let b = ScriptedBucket::new().await;
-        b.befalls(BucketVerb::Put, [Fault::DropReply]);
+        b.inject(BucketVerb::Put, [Fault::DropReply]);
         let unanswered = unknown(add(&b, FirstRequest::Reading, 9).await);
         assert_eq!((unanswered.op, &*unanswered.resource, unanswered.landing), ("add", "k", Landing::InFlight));
-        assert_eq!(stands(&b).await, 1);
+        assert_eq!(stored_number(&b).await, 1);
         for (begin, landing) in [(FirstRequest::Reading, Landing::Settled), (FirstRequest::Writing, Landing::InFlight)]
         {
-            b.befalls(BucketVerb::Read, [Fault::DropReply]);
+            b.inject(BucketVerb::Read, [Fault::DropReply]);
             assert_eq!(unknown(add(&b, begin, 9).await).landing, landing);
         }
-        assert_eq!(stands(&b).await, 1);
+        assert_eq!(stored_number(&b).await, 1);
     }
 
     #[tokio::test]
@@ -244,7 +247,7 @@ mod tests {
         let unread = unknown(add(&b, FirstRequest::Writing, 9).await);
         assert_eq!((unread.op, unread.landing), ("add", Landing::Settled));
         assert!(matches!(unread.cause, Cause::Undecodable(_)), "{unread}");
-        assert_eq!(b.stands().await.as_deref(), Some(&b"garbage"[..]));
+        assert_eq!(b.current_value().await.as_deref(), Some(&b"garbage"[..]));
     }
 
     async fn close(b: &ScriptedBucket) -> Result<Option<u64>, Error> {
@@ -262,9 +265,9 @@ mod tests {
             b.put(WriteContent::Value(n.to_string().into())).await;
             b.faulty.get(&b.key).await.unwrap();
         }
-        b.befalls(BucketVerb::Read, [Fault::Stale]);
+        b.inject(BucketVerb::Read, [Fault::Stale]);
         assert_eq!(add(&b, FirstRequest::Reading, 9).await.unwrap(), Ok(3));
-        b.befalls(BucketVerb::Read, [Fault::Before]);
+        b.inject(BucketVerb::Read, [Fault::Before]);
         assert_eq!(close(&b).await.unwrap(), Some(3), "nothing stood there, a member said");
         assert_eq!(close(&b).await.unwrap(), None);
     }

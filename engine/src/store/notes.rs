@@ -3,7 +3,7 @@
 //! - The newest revision it saw of each key. An older reply, for example from a deposed leader, is stale.
 //! - The newest revision it saw of any key. Its next write gets a later one.
 //! - How often the store went back to an older copy, which makes all earlier revisions worthless.
-//! - Its own conditional writes without a reply, see [`coordproto::attempt`].
+//! - Its own conditional writes without a result, see [`coordproto::attempt`].
 //! - Which listings use a full scan, the bucket's mirror, and how far a large bucket was read.
 //! - What seals its values.
 //! - Whether its seats are bound.
@@ -53,7 +53,7 @@ pub struct BucketNotes {
     pub(super) lineage: Box<Mutex<StreamLineage>>,
     pub(super) sealing: OnceLock<BucketSealer>,
     pub(crate) distance: BrokerDistance,
-    /// How many records the bucket had at the last look.
+    /// How many records the bucket had when the leader last described it.
     records: AtomicU64,
     ages: Mutex<SeenAges>,
     /// The newest known revision of each key, by the key's hash.
@@ -147,13 +147,13 @@ impl BucketNotes {
         self.restarts.load(Ordering::Acquire)
     }
 
-    /// When the bucket was created, as of the last [`standing`](super::Bucket::stream_state). `None` in memory.
+    /// When the bucket was created, as of the last [`stream_state`](super::Bucket::stream_state). `None` in memory.
     pub fn created(&self) -> Option<jiff::Timestamp> {
         self.lineage.lock().created
     }
 
     /// Whether a write has shown that acknowledged records are gone. This is false again once a
-    /// [`standing`](super::Bucket::stream_state) finds a new bucket, or another leader that has reached the earlier sequence.
+    /// [`stream_state`](super::Bucket::stream_state) finds a new bucket, or another leader that has reached the earlier sequence.
     pub fn has_lost_records(&self) -> bool {
         self.lineage.lock().loss.is_some()
     }
@@ -174,12 +174,12 @@ impl BucketNotes {
         }
     }
 
-    /// The two durations of a bucket whose seats are bound, at the last look.
+    /// The two durations of a bucket whose seats are bound, as of when the leader last described it.
     pub(crate) fn ages(&self) -> Option<BucketAges> {
         self.ages.lock().ages
     }
 
-    /// How many records the bucket had at the last look.
+    /// How many records the bucket had when the leader last described it.
     pub(super) fn records(&self) -> u64 {
         self.records.load(Ordering::Relaxed)
     }
@@ -233,8 +233,8 @@ impl BucketNotes {
 
     /// Whether a record that was seen may be gone: it has expired since, or this process purged it.
     pub(super) fn may_be_gone(&self, key: &Key, age: Option<Duration>, now: Instant) -> bool {
-        let noted = self.noted(key);
-        noted.is_none_or(|noted| noted.erased || age.is_some_and(|age| noted.age(now.since(self.opened)) >= age))
+        let Some(noted) = self.noted(key) else { return true };
+        noted.erased || age.is_some_and(|age| noted.age(now.since(self.opened)) >= age)
     }
 
     /// Records that a key has no record any more. An older revision of it is still stale.

@@ -44,8 +44,8 @@ impl BucketSpec {
     /// A name that is no subject token or longer than [`NAME_BYTES_MAX`], an age below [`AGE_MIN`](coordproto::slot::AGE_MIN)
     /// or above [`AGE_MAX`](coordproto::slot::AGE_MAX), or a replica count that is not 1, 3 or 5.
     pub fn check(&self) -> Result<(), BadArgument> {
-        let token = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
-        if self.name.is_empty() || !self.name.bytes().all(token) {
+        let is_allowed = |b: u8| b.is_ascii_alphanumeric() || b == b'_' || b == b'-';
+        if self.name.is_empty() || !self.name.bytes().all(is_allowed) {
             return Err(BadArgument::new("bucket", self.name.as_str(), "a bucket's name is made of A-Z a-z 0-9 _ -"));
         }
         if self.name.len() > NAME_BYTES_MAX {
@@ -77,7 +77,9 @@ impl BucketSpec {
         if have < self.replicas {
             return Err(OpenError::Replicas { bucket: self.name.clone(), have, want: self.replicas });
         }
-        Ok(if self.raise_age && age.is_some() && age < self.age { self.age } else { None })
+        // A bucket without an age keeps its records for ever, although `None` sorts first.
+        let is_too_short = age.is_some() && age < self.age;
+        Ok(if self.raise_age && is_too_short { self.age } else { None })
     }
 }
 
@@ -165,18 +167,18 @@ pub(super) fn check_stream(bucket: &str, stream: &StreamConfig, storage: Storage
     if stream.retention != RetentionPolicy::Limits {
         return refused("a retention other than limits", "records end when a consumer has read them");
     }
-    let note = |setting, effect| tracing::warn!(bucket, setting, effect, "bucket_setting_differs");
+    let warn_about = |setting, effect| tracing::warn!(bucket, setting, effect, "bucket_setting_differs");
     if marks_expiry {
-        note("subject_delete_marker_ttl", "with several replicas, the bucket will be refused");
+        warn_about("subject_delete_marker_ttl", "with several replicas, the bucket will be refused");
     }
     if stream.storage == StorageType::Memory && storage == StorageType::File {
-        note("storage memory", "the records are lost when the servers stop");
+        warn_about("storage memory", "the records are lost when the servers stop");
     }
     if !stream.allow_direct {
-        note("allow_direct off", "some listings are unknown");
+        warn_about("allow_direct off", "some listings are unknown");
     }
     if stream.max_msgs_per_subject != 1 {
-        note("max_msgs_per_subject other than 1", "listings are slower");
+        warn_about("max_msgs_per_subject other than 1", "listings are slower");
     }
     Ok(())
 }
@@ -262,9 +264,9 @@ mod tests {
         let hour = Duration::from_secs(3600);
         let day = Duration::from_secs(86_400);
         let spec = BucketSpec { name: "b".into(), age: Some(hour), raise_age: false, replicas: 3 };
-        for copies in [3, 5, 1000] {
+        for replicas in [3, 5, 1000] {
             for age in [None, Some(hour / 2), Some(day)] {
-                assert_eq!(spec.check_existing(copies, age), Ok(None), "{copies} copies, {age:?}");
+                assert_eq!(spec.check_existing(replicas, age), Ok(None), "{replicas} copies, {age:?}");
             }
         }
         let short = spec.check_existing(1, Some(hour)).unwrap_err();

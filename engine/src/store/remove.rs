@@ -14,9 +14,9 @@ use coordproto::key::Key;
 use coordproto::listing::KeyVersion;
 
 use super::modify::{FirstRequest, ModifyStep, change};
+use super::newest::read_newest;
 use super::outcome::{ChangeAnswer, Row};
 use super::replace::replace;
-use super::settle::read_newest;
 use super::{Bucket, ExpectedRevision, PutAnswer, WriteContent, check_value, write_over};
 use crate::tasks;
 
@@ -86,6 +86,7 @@ pub async fn delete_if<B: Bucket>(
         let Some(row) = Row::live(current.cloned()) else { return Ok(ModifyStep::Keep(ChangeAnswer::Absent)) };
         let matches = matches(&row.record)?;
         Ok(if matches {
+            // The marker's revision is known only after the write, and replaces this 0 below.
             ModifyStep::Put(WriteContent::Removal, ChangeAnswer::Applied(0))
         } else {
             ModifyStep::Keep(ChangeAnswer::Conflict(row))
@@ -211,33 +212,33 @@ mod tests {
     async fn of_many_that_erase_one_has() {
         let (b, _, key) = buckets(BucketVerb::StreamState, Fault::None).await;
         overwrite(&b, &key, "1".into()).await.unwrap();
-        let told = join_all((0..16).map(|_| delete_current(&b, &key))).await;
-        assert_eq!(told.iter().filter(|told| **told == Ok(true)).count(), 1, "{told:?}");
-        assert!(told.iter().all(Result::is_ok), "{told:?}");
+        let answers = join_all((0..16).map(|_| delete_current(&b, &key))).await;
+        assert_eq!(answers.iter().filter(|answer| **answer == Ok(true)).count(), 1, "{answers:?}");
+        assert!(answers.iter().all(Result::is_ok), "{answers:?}");
     }
 
     #[tokio::test]
     async fn the_marker_is_the_answer_and_its_erasure_is_not() {
-        let (b, f, key) = buckets(BucketVerb::Purge, Fault::DropRequest).await;
-        let at = overwrite(&f, &key, "1".into()).await.unwrap();
-        assert_eq!(remove(&f, &key, at).await.unwrap(), ChangeAnswer::Applied(at + 1));
+        let (b, faulty, key) = buckets(BucketVerb::Purge, Fault::DropRequest).await;
+        let at = overwrite(&faulty, &key, "1".into()).await.unwrap();
+        assert_eq!(remove(&faulty, &key, at).await.unwrap(), ChangeAnswer::Applied(at + 1));
         let marker = b.get(&key).await.unwrap().expect("a marker");
         assert_eq!((marker.revision, marker.value), (at + 1, None));
-        assert!(!delete_current(&f, &key).await.unwrap());
-        assert_eq!(remove(&f, &key, at).await.unwrap(), ChangeAnswer::Absent);
+        assert!(!delete_current(&faulty, &key).await.unwrap());
+        assert_eq!(remove(&faulty, &key, at).await.unwrap(), ChangeAnswer::Absent);
     }
 
     #[tokio::test]
     async fn a_removal_without_an_answer_may_land_and_a_read_without_one_changes_nothing() {
         for (verb, landing) in [(BucketVerb::Put, Landing::InFlight), (BucketVerb::Read, Landing::Settled)] {
-            let (b, f, key) = buckets(verb, Fault::DropRequest).await;
+            let (b, faulty, key) = buckets(verb, Fault::DropRequest).await;
             let at = overwrite(&b, &key, "1".into()).await.unwrap();
-            let unknown = delete_current(&f, &key).await.unwrap_err();
+            let unknown = delete_current(&faulty, &key).await.unwrap_err();
             assert_eq!((unknown.op, &*unknown.resource, unknown.landing), ("remove", "b a", landing));
             assert_eq!(Row::live(b.get(&key).await.unwrap()), Some(Row { record: "1".into(), revision: at }));
         }
-        let (_, f, key) = buckets(BucketVerb::Put, Fault::DropReply).await;
-        let unknown = overwrite(&f, &key, "1".into()).await.unwrap_err().unknown().cloned().expect("unknown");
+        let (_, faulty, key) = buckets(BucketVerb::Put, Fault::DropReply).await;
+        let unknown = overwrite(&faulty, &key, "1".into()).await.unwrap_err().unknown().cloned().expect("unknown");
         assert_eq!((unknown.op, unknown.landing), ("overwrite", Landing::InFlight));
     }
 }

@@ -32,11 +32,11 @@ impl ScriptedBucket {
         let script = Arc::new(Mutex::new(Vec::<(BucketVerb, Fault)>::new()));
         let store = MemoryStore::new(env.clone());
         let calls: Arc<Mutex<Vec<BucketVerb>>> = Arc::default();
-        let next = script.clone();
-        let asked = calls.clone();
+        let chooser_script = script.clone();
+        let chooser_calls = calls.clone();
         let faults = FaultyStore::new(store.clone(), env, move |call| {
-            asked.lock().push(call.verb);
-            let mut script = next.lock();
+            chooser_calls.lock().push(call.verb);
+            let mut script = chooser_script.lock();
             let found = script.iter().position(|(verb, _)| *verb == call.verb);
             found.map_or(Fault::None, |at| script.remove(at).1)
         });
@@ -47,7 +47,7 @@ impl ScriptedBucket {
     }
 
     /// Sets the faults of the next calls of a verb.
-    pub(super) fn befalls(&self, verb: BucketVerb, faults: impl IntoIterator<Item = Fault>) {
+    pub(super) fn inject(&self, verb: BucketVerb, faults: impl IntoIterator<Item = Fault>) {
         self.script.lock().extend(faults.into_iter().map(|fault| (verb, fault)));
     }
 
@@ -60,7 +60,7 @@ impl ScriptedBucket {
     }
 
     /// The key's current value.
-    pub(super) async fn stands(&self) -> Option<Bytes> {
+    pub(super) async fn current_value(&self) -> Option<Bytes> {
         self.raw.get(&self.key).await.unwrap().and_then(|version| version.value)
     }
 }

@@ -60,9 +60,12 @@ pub(crate) fn is_installed<B: Bucket>(bucket: &B) -> bool {
 /// The plain part of a JSON record's value, and its envelope if it is sealed.
 pub fn split(value: &[u8]) -> (&[u8], Option<&[u8]>) {
     // `contains` scans a word at a time, and most values that are large have no envelope or begin with it.
-    match value.contains(&0).then(|| value.iter().position(|byte| *byte == 0)).flatten() {
-        Some(at) => (&value[..at], Some(&value[at..])),
-        None => (value, None),
+    if value.contains(&0)
+        && let Some(at) = value.iter().position(|byte| *byte == 0)
+    {
+        (&value[..at], Some(&value[at..]))
+    } else {
+        (value, None)
     }
 }
 

@@ -10,15 +10,16 @@
 //! After a lost reply, the writer does the same only if it sets `resends_lost` or waits for an election. Otherwise the write is
 //! unknown at once.
 //!
-//! Uses [`coordproto::attempt`]. See "Writes in doubt" in `docs/internals/architecture.md`. Tests: in this file.
+//! Uses [`coordproto::attempt`] and `newest.rs`. See "Writes in doubt" in `docs/internals/architecture.md`. Tests: in this file.
 
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Landing, Unknown};
-use coordproto::attempt::{self, AttemptFate, AttemptId, AttemptTrail};
+use coordproto::attempt::{self, AttemptFate, AttemptId};
 use coordproto::jetstream::WriteRefusal;
-use coordproto::key::{Key, KeyFilter};
+use coordproto::key::Key;
 
+use super::newest::read_newest;
 use super::{Bucket, ExpectedRevision, NewestVersion, PutAnswer, SendReply, WriteCondition, WriteContent};
 use crate::backoff::Backoff;
 use crate::env::{Env, Instant};
@@ -38,9 +39,6 @@ const FIRST_RESEND_AFTER: Duration = Duration::from_secs(2);
 
 /// The first copy also gets the time of this many recent writes, so that a far or busy leader has nearly the usual time.
 const FIRST_RESEND_WRITES: u32 = 10;
-
-/// How often a read asks the leader again for a record that only other replicas have.
-const LEADER_REREADS_MAX: u32 = 3;
 
 /// How a writer recognises its own write in the record.
 #[derive(Clone, Copy)]
@@ -117,13 +115,14 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
         // The first reason why a copy may be stored although no reply said so.
         let mut doubt = None::<Cause>;
         let mut lost_replies = 0;
+        // Whether a leader has compared revisions, and named a later one.
         let mut compared = false;
         // The key's latest revision, as far as refusals have named it.
         let mut known_revision = over;
         let mut waits = self.earlier_conflicts;
         // How many copies were refused or got no reply.
         let mut unconfirmed_copies = 0;
-        let unknown = |doubt: Option<Cause>, cause: Cause| match doubt {
+        let give_up = |doubt: Option<Cause>, cause: Cause| match doubt {
             Some(doubt) => Unknown::in_flight("write", key.as_str(), doubt),
             None => Unknown::settled("write", key.as_str(), cause),
         };
@@ -131,16 +130,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
             let condition = WriteCondition { over, attempt: self.header(attempt.id) };
             let awaits_election = failover::until().is_some_and(|until| env.now() + ELECTION_RESEND_AFTER < until);
             let is_first_copy = waits == self.earlier_conflicts;
-            // A leader that has stopped never replies, so a copy that can be sent again does not wait until the deadline.
-            let reply_by = if resends_lost {
-                by.min(env.now() + bucket.notes().distance.allow(RESEND_AFTER, 2))
-            } else if awaits_election && is_first_copy {
-                by.min(env.now() + bucket.notes().distance.allow(FIRST_RESEND_AFTER, FIRST_RESEND_WRITES))
-            } else if awaits_election {
-                by.min(env.now() + ELECTION_RESEND_AFTER)
-            } else {
-                by
-            };
+            let reply_by = self.reply_deadline(awaits_election, is_first_copy);
             let may_continue =
                 |unknown: &Unknown| (resends_lost && !unknown.cause.is_final()) || failover::should_retry(env, unknown);
             match bucket.send(key, self.write.clone(), Some(condition), reply_by).await {
@@ -180,7 +170,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                 }
                 Err(Error::Unknown(unknown)) if doubt.is_some() => return Err(unknown.after(Landing::InFlight).into()),
                 Err(Error::BadArgument(error)) if doubt.is_some() => {
-                    return Err(unknown(doubt, Cause::TooLarge(error.to_string().into())).into());
+                    return Err(give_up(doubt, Cause::TooLarge(error.to_string().into())).into());
                 }
                 Err(error) => return Err(error),
             }
@@ -189,7 +179,7 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                 if !compared || waits > 0 {
                     back_off(env, waits, rivals).await;
                     if env.now() >= by {
-                        return Err(unknown(doubt, Cause::Timeout).into());
+                        return Err(give_up(doubt, Cause::Timeout).into());
                     }
                 }
                 waits += 1;
@@ -217,9 +207,27 @@ impl<'a, B: Bucket> ConditionalWrite<'a, B> {
                     // This version came from a replica, whose reply does not name the writer. Read again until a leader replies.
                     AttemptFate::Unclear
                         if found.as_ref().is_some_and(|last| !names_writer_of(last, last.version.revision)) => {}
-                    AttemptFate::Unclear => return Err(unknown(doubt, Cause::Refused).into()),
+                    AttemptFate::Unclear => return Err(give_up(doubt, Cause::Refused).into()),
                 }
             }
+        }
+    }
+
+    /// Until when a copy that is sent now waits for its reply.
+    ///
+    /// A leader that has stopped never replies, so a copy that can be sent again does not wait until the deadline.
+    #[inline]
+    fn reply_deadline(&self, awaits_election: bool, is_first_copy: bool) -> Instant {
+        let ConditionalWrite { bucket, by, .. } = *self;
+        let env = bucket.env();
+        if self.resends_lost {
+            by.min(env.now() + bucket.notes().distance.allow(RESEND_AFTER, 2))
+        } else if awaits_election && is_first_copy {
+            by.min(env.now() + bucket.notes().distance.allow(FIRST_RESEND_AFTER, FIRST_RESEND_WRITES))
+        } else if awaits_election {
+            by.min(env.now() + ELECTION_RESEND_AFTER)
+        } else {
+            by
         }
     }
 
@@ -318,102 +326,6 @@ pub(crate) async fn write_over<B: Bucket>(
     })
 }
 
-/// The key's newest version from the leader, or `None` if it has none.
-///
-/// A deposed leader still answers, with an old version or with none. So this reads again while the reply is older than revision
-/// `known`, or than one that this process has seen. If the key is known to have had a record, replicas must confirm its absence.
-///
-/// The store may also have lost the version that this process has seen, and no write shows that once others have used its
-/// revision again. So if it was seen long ago, a quorum decides about an older reply.
-pub(super) async fn read_newest<B: Bucket>(
-    bucket: &B,
-    key: &Key,
-    mut known: u64,
-    by: Instant,
-) -> Result<Option<NewestVersion>, Unknown> {
-    let env = bucket.env();
-    let notes = bucket.notes();
-    let mut restarts = notes.restarts();
-    for waits in 0.. {
-        let still_known = if bucket.may_be_lost(known) { 0 } else { known };
-        let seen = notes.revision(key);
-        let at_least = still_known.max(seen);
-        let is_seen_long_ago = seen > still_known && notes.is_old(key, env.now());
-        let last = bucket.last(key, if is_seen_long_ago { still_known } else { at_least }, by).await;
-        // If the store went back to an older copy meanwhile, `at_least` no longer applies, and may have caused the error.
-        let went_back = bucket.notes().restarts() != std::mem::replace(&mut restarts, notes.restarts());
-        if last.is_err() && went_back {
-            continue;
-        }
-        if last.as_ref().is_err_and(|unknown| failover::should_retry(env, unknown) && env.now() < by) {
-            back_off(env, waits, 0).await;
-            continue;
-        }
-        match last? {
-            Some(last) if last.version.revision >= at_least => {
-                notes.saw(key, last.version.revision, env.now());
-                return Ok(Some(last));
-            }
-            Some(last) if env.now() >= by => {
-                let cause = Cause::Stale { answered: last.version.revision, known: at_least };
-                return Err(Unknown::settled("read", key.as_str(), cause));
-            }
-            Some(_) if is_seen_long_ago => {
-                let current = Box::pin(revision_by_quorum(bucket, key, by)).await?.unwrap_or(0);
-                if current < seen {
-                    notes.forget(key, seen);
-                }
-                known = still_known.max(current);
-            }
-            Some(_) => {}
-            None if at_least == 0 => return Ok(None),
-            None if notes.revision(key) >= at_least && notes.may_be_gone(key, bucket.age(), env.now()) => {
-                return Ok(None);
-            }
-            None => {
-                // A leader deposed before the record was written also reports no record.
-                let on_replicas = bucket.since(&KeyFilter::only(key), std::slice::from_ref(key), at_least, by).await;
-                if on_replicas.is_err() && bucket.notes().restarts() != restarts {
-                    continue;
-                }
-                let on_replicas = on_replicas?;
-                let Some((_, version)) = on_replicas.into_iter().next() else {
-                    notes.erased(key);
-                    return Ok(None);
-                };
-                // Only a leader's reply names the writer, so ask again. If no leader has the record, do without the writer.
-                if waits >= LEADER_REREADS_MAX {
-                    let trail = AttemptTrail::unknown(version.revision);
-                    return Ok(Some(NewestVersion { version, trail }));
-                }
-                known = known.max(version.revision);
-            }
-        }
-        back_off(env, waits, 0).await;
-    }
-    unreachable!("it waits until there is an answer")
-}
-
-/// As [`read_newest`], after a write that a quorum has acknowledged.
-pub(super) async fn read_newest_by_quorum<B: Bucket>(
-    bucket: &B,
-    key: &Key,
-    by: Instant,
-) -> Result<Option<NewestVersion>, Unknown> {
-    match revision_by_quorum(bucket, key, by).await? {
-        // Only the leader's reply names the writer.
-        Some(revision) => read_newest(bucket, key, revision, by).await,
-        None => Ok(None),
-    }
-}
-
-/// The key's revision on a replica that has a new barrier. `None` if it has no version.
-async fn revision_by_quorum<B: Bucket>(bucket: &B, key: &Key, by: Instant) -> Result<Option<u64>, Unknown> {
-    let barrier = bucket.barrier(by).await?;
-    let on_replicas = bucket.since(&KeyFilter::only(key), std::slice::from_ref(key), barrier.revision, by).await?;
-    Ok(on_replicas.into_iter().find(|(found, _)| found == key).map(|(_, version)| version.revision))
-}
-
 /// Waits before the next step of a contended write: 1 ms, doubling with `waits` to 256 ms, with jitter. Each of the `rivals`
 /// that write the same key widens the jitter, so that they do not collide again.
 pub(crate) async fn back_off(env: &Env, waits: u32, rivals: usize) {
@@ -426,7 +338,6 @@ pub(crate) async fn back_off(env: &Env, waits: u32, rivals: usize) {
 mod tests {
     use super::super::faulty::{BucketVerb, Fault};
     use super::super::modify::{FirstRequest, ModifyStep, modify};
-    use super::super::notes::NOTE_LIFETIME;
     use super::super::scripted::{ScriptedBucket, unknown};
     use super::*;
 
@@ -449,7 +360,7 @@ mod tests {
         for fault in REFUSED {
             let b = ScriptedBucket::new().await;
             let first = b.put(value("0")).await;
-            b.befalls(BucketVerb::Put, [fault]);
+            b.inject(BucketVerb::Put, [fault]);
             assert_eq!(
                 write_once(&b.faulty, &b.key, value("1"), first).await.unwrap(),
                 PutAnswer::Stored(first + 1),
@@ -473,9 +384,9 @@ mod tests {
         for (fault, rivals) in REFUSED.into_iter().flat_map(|fault| [1, 20].map(|rivals| (fault, rivals))) {
             let b = ScriptedBucket::new().await;
             add(&b, &b.faulty).await;
-            b.befalls(BucketVerb::Put, [fault]);
+            b.inject(BucketVerb::Put, [fault]);
             // The read that would find the write is late, and other writers continue meanwhile.
-            b.befalls(BucketVerb::Read, [Fault::None, Fault::Delay(Duration::from_millis(500))]);
+            b.inject(BucketVerb::Read, [Fault::None, Fault::Delay(Duration::from_millis(500))]);
             let rival = async {
                 b.raw.env().sleep(Duration::from_millis(400)).await;
                 for _ in 0..rivals {
@@ -483,7 +394,7 @@ mod tests {
                 }
             };
             let (sum, ()) = futures_util::future::join(add(&b, &b.faulty), rival).await;
-            assert_eq!(b.stands().await, Some((2 + rivals).to_string().into()), "{fault:?}: told {sum}");
+            assert_eq!(b.current_value().await, Some((2 + rivals).to_string().into()), "{fault:?}: returned {sum}");
         }
     }
 
@@ -493,15 +404,15 @@ mod tests {
         for fault in [Fault::Refused, Fault::RefusedAsNewer] {
             let b = ScriptedBucket::new().await;
             add(&b, &b.faulty).await;
-            b.befalls(BucketVerb::Put, [fault]);
-            b.befalls(BucketVerb::Read, [vec![Fault::None], vec![Fault::Before; 20]].concat());
+            b.inject(BucketVerb::Put, [fault]);
+            b.inject(BucketVerb::Read, [vec![Fault::None], vec![Fault::Before; 20]].concat());
             let sum = modify(&b.faulty, &b.key, FirstRequest::Reading, ("add", "k"), |current| {
                 assert_eq!(current.map(|value| &value[..]), Some(&b"1"[..]), "{fault:?}: it decides again");
                 Ok(ModifyStep::Put(value("2"), ()))
             });
             sum.await.unwrap();
             b.raw.env().sleep(Duration::from_secs(1)).await;
-            assert_eq!(b.stands().await.as_deref(), Some(&b"2"[..]), "{fault:?}");
+            assert_eq!(b.current_value().await.as_deref(), Some(&b"2"[..]), "{fault:?}");
         }
     }
 
@@ -509,14 +420,14 @@ mod tests {
     async fn write_while_another_is_in_process_is_sent_again_ever_more_seldom() {
         let b = ScriptedBucket::new().await;
         let first = b.put(value("0")).await;
-        b.befalls(BucketVerb::Put, vec![Fault::InProcess; 10]);
+        b.inject(BucketVerb::Put, vec![Fault::InProcess; 10]);
         assert_eq!(write_once(&b.faulty, &b.key, value("1"), first).await.unwrap(), PutAnswer::Stored(first + 1));
 
-        b.befalls(BucketVerb::Put, vec![Fault::InProcess; 1000]);
+        b.inject(BucketVerb::Put, vec![Fault::InProcess; 1000]);
         b.calls.lock().clear();
         let by = b.raw.deadline();
-        let bare = b.faulty.put(&b.key, value("2"), ExpectedRevision::At(first + 1));
-        let refused = unknown(bare.await);
+        let put = b.faulty.put(&b.key, value("2"), ExpectedRevision::At(first + 1));
+        let refused = unknown(put.await);
         assert_eq!((refused.cause, refused.landing), (Cause::Refused, Landing::InFlight));
         let sent = b.calls.lock().iter().filter(|verb| **verb == BucketVerb::Put).count();
         assert!((8..50).contains(&sent), "{sent} copies in 5 s");
@@ -529,50 +440,17 @@ mod tests {
         let first = b.put(value("0")).await;
         b.faulty.get(&b.key).await.unwrap();
         b.put(value("1")).await;
-        b.befalls(BucketVerb::Read, [Fault::Stale, Fault::Stale]);
+        b.inject(BucketVerb::Read, [Fault::Stale, Fault::Stale]);
         let PutAnswer::Conflict(Some(found)) = write_once(&b.faulty, &b.key, value("2"), first).await.unwrap() else {
             panic!("a rival wrote")
         };
         assert_eq!(found.value.as_deref(), Some(&b"1"[..]));
-        b.befalls(BucketVerb::Read, [Fault::Before]);
+        b.inject(BucketVerb::Read, [Fault::Before]);
         assert!(matches!(
             write_once(&b.faulty, &b.key, value("2"), first).await.unwrap(),
             PutAnswer::Conflict(Some(_))
         ));
         assert_eq!(b.raw.purge(&b.key, found.revision).await.unwrap(), 1);
         assert_eq!(write_once(&b.faulty, &b.key, value("2"), found.revision).await.unwrap(), PutAnswer::Conflict(None));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn read_is_never_older_than_one_before() {
-        let b = ScriptedBucket::new().await;
-        for text in ["0", "1", "2"] {
-            b.put(value(text)).await;
-            b.faulty.get(&b.key).await.unwrap();
-        }
-        for fault in [Fault::Stale, Fault::Before] {
-            b.befalls(BucketVerb::Read, [fault]);
-            let found = b.faulty.get(&b.key).await.unwrap().expect("it stands there");
-            assert_eq!(found.value.as_deref(), Some(&b"2"[..]), "{fault:?}");
-
-            b.raw.env().sleep(NOTE_LIFETIME).await;
-            b.befalls(BucketVerb::Read, [fault, fault]);
-            let found = b.faulty.get(&b.key).await.unwrap().expect("it stands there");
-            assert_eq!(found.value.as_deref(), Some(&b"2"[..]), "{fault:?} after a long time");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn key_is_read_again_after_an_unnoticed_loss_of_its_last_write() {
-        let b = ScriptedBucket::new().await;
-        let env = b.raw.env();
-        let kept = b.put(value("0")).await;
-        b.faulty.notes().saw(&b.key, kept + 1, env.now());
-        // Another writer uses the lost revision again.
-        b.raw.barrier(b.raw.deadline()).await.unwrap();
-        assert!(matches!(b.faulty.get(&b.key).await.unwrap_err().cause, Cause::Stale { .. }));
-
-        env.sleep(NOTE_LIFETIME).await;
-        assert_eq!(b.faulty.get(&b.key).await.unwrap().unwrap().revision, kept);
     }
 }

@@ -69,6 +69,10 @@ impl<B: Bucket> SlotBucket<B> {
             return Ok(bucket);
         }
         // Boxed, so that the rare opening does not enlarge the future of every operation.
+        #[expect(
+            clippy::redundant_pattern_matching,
+            reason = "a tidy test forbids `is_ok` in the store; `?` keeps the error"
+        )]
         let bucket = Box::pin(self.0.opening.run(|opened| matches!(opened, Ok(_)), &self.0.opener)).await?;
         Ok(self.0.opened.get_or_init(|| bucket))
     }

@@ -84,8 +84,8 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
         let head = large::head_if(bucket, large::has_pages).await?;
         Ok((clock, head.filter(|head| head.bytes <= head.stream.records * SMALL_RECORD_BYTES)))
     });
-    let during = |unknown: Unknown| unknown.during("sweep", bucket.name());
-    let (clock, head) = clock_and_head.await.unwrap_or_else(|_| Err(timeout())).map_err(during)?;
+    let during_sweep = |unknown: Unknown| unknown.during("sweep", bucket.name());
+    let (clock, head) = clock_and_head.await.unwrap_or_else(|_| Err(timeout())).map_err(during_sweep)?;
     let paged = match &head {
         Some(head) => Box::pin(markers_from_pages(bucket, older_than, head, by)).await,
         None => None,
@@ -93,8 +93,9 @@ pub async fn sweep<B: Bucket>(bucket: &B, older_than: Duration, by: Instant) -> 
     let FoundMarkers { markers, mut trouble } = if let Some(paged) = paged {
         paged
     } else {
-        let pass = env.within(by, bucket.scan_keys(&KeyFilter::every(), ScanValues::Without, by)).await;
-        markers_from_scan(bucket, pass.unwrap_or_else(|_| Err(timeout())).map_err(during)?, clock, older_than, by).await
+        let scan = env.within(by, bucket.scan_keys(&KeyFilter::every(), ScanValues::Without, by)).await;
+        let scan = scan.unwrap_or_else(|_| Err(timeout())).map_err(during_sweep)?;
+        markers_from_scan(bucket, scan, clock, older_than, by).await
     };
 
     let found = markers.len() as u64;
@@ -164,18 +165,18 @@ async fn markers_from_pages<B: Bucket>(
 /// Finds the markers in a scan of all keys, and ends the scan.
 async fn markers_from_scan<B: Bucket>(
     bucket: &B,
-    mut pass: B::KeyScan,
+    mut scan: B::KeyScan,
     clock: Timestamp,
     older_than: Duration,
     by: Instant,
 ) -> FoundMarkers {
     let older_than = SignedDuration::try_from(older_than).unwrap_or(SignedDuration::MAX);
     let mut markers = Vec::new();
-    let mut pending = pass.to_deliver();
+    let mut pending = scan.to_deliver();
     let mut trouble = None;
     while pending > 0 {
         let idle_at = bucket.env().now() + SCAN_IDLE_TIMEOUT;
-        match bucket.env().within(idle_at, pass.next(by)).await {
+        match bucket.env().within(idle_at, scan.next(by)).await {
             // There is no index to wait for, so the idle time starts at once.
             Err(_idle) => break,
             Ok(Err(unknown)) => {
@@ -185,12 +186,14 @@ async fn markers_from_scan<B: Bucket>(
             Ok(Ok(delivery)) => {
                 pending = delivery.pending;
                 let version = delivery.version;
-                let old = version.value.is_none() && version.written.duration_until(clock) >= older_than;
+                let is_old_marker = version.value.is_none() && version.written.duration_until(clock) >= older_than;
                 // A key that does not decode belongs to another writer, and so does its marker.
-                markers.extend(delivery.key.filter(|_| old).map(|key| (key, version.revision)));
+                if is_old_marker && let Some(key) = delivery.key {
+                    markers.push((key, version.revision));
+                }
             }
         }
     }
-    key_scan::end(bucket, pass, by).await;
+    key_scan::end(bucket, scan, by).await;
     FoundMarkers { markers, trouble }
 }

@@ -41,7 +41,7 @@ pub struct WatchChanges<P> {
     /// The name of the watch in its errors.
     description: String,
     /// The revisions in the listing, removed keys included. The scan may still deliver these versions, or older ones from a
-    /// replica that is behind.
+    /// stale replica.
     listed_revisions: HashMap<Key, u64>,
     /// The stream's last sequence in the leader's index.
     index_seq: u64,

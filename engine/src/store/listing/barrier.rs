@@ -76,7 +76,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn barrier_on_a_slow_store_counts_its_first_write() {
         let b = ScriptedBucket::new().await;
-        b.befalls(BucketVerb::Put, [Fault::Delay(BARRIER_RESEND_AFTER * 3); 12]);
+        b.inject(BucketVerb::Put, [Fault::Delay(BARRIER_RESEND_AFTER * 3); 12]);
         let began = b.faulty.env().now();
         assert_eq!(write(&b.faulty, b.faulty.deadline()).await.unwrap().sent, began);
     }

@@ -258,7 +258,7 @@ mod tests {
         let names = vec!["k"; BATCH_KEYS * 12];
         let env = b.faulty.env();
         for (delay, round_trips) in [(SLOW_BATCH_TIME / 2, 3), (SLOW_BATCH_TIME * 2, 9), (LIST_WITHIN * 3 / 10, 3)] {
-            b.befalls(BucketVerb::Copy, [Fault::Delay(delay); 12]);
+            b.inject(BucketVerb::Copy, [Fault::Delay(delay); 12]);
             let began = env.now();
             read_batches(&b.faulty, &names, RequiredFreshness::Sequence(0), began + LIST_WITHIN).await.unwrap();
             assert_eq!(env.now().since(began), delay * round_trips);

@@ -211,7 +211,7 @@ mod tests {
         let b = ScriptedBucket::new().await;
         b.put(WriteContent::Removal).await;
         for scan in [Fault::None, Fault::DropRequest] {
-            b.befalls(BucketVerb::KeyScan, [scan]);
+            b.inject(BucketVerb::KeyScan, [scan]);
             let listing = list(&b.faulty, &KeyFilter::every(), &ReadConsistency::Leader, b.faulty.deadline()).await;
             assert_eq!(listing.unwrap().entries, []);
             assert_eq!(b.calls.lock().drain(..).filter(|verb| *verb == BucketVerb::Read).count(), 1, "{scan:?}");

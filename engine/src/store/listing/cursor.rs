@@ -169,7 +169,9 @@ fn take_record(
     cursor.after = cursor.after.max(version.revision);
     if key != Some(Key::barrier()) {
         cursor.read = cursor.read.saturating_add(1);
-        entries.extend(key.map(|key| (key, version)));
+        if let Some(key) = key {
+            entries.push((key, version));
+        }
     }
     follows_hole
 }
@@ -217,7 +219,8 @@ impl KeptCursor {
     ) -> Result<(), Unknown> {
         // A complete reading has seen all records, so the count starts from the leader's. An incomplete one keeps its own
         // count. Otherwise a replica that lacked records would pass the final check.
-        if std::mem::take(&mut self.is_complete) {
+        if self.is_complete {
+            self.is_complete = false;
             self.cursor.read = head.stream.records;
             self.cursor.counted = head.stream.records;
         }

@@ -133,7 +133,9 @@ pub(super) async fn estimate_class_size<B: Bucket>(request: &ListRequest<'_, B>)
     let keys = if filter.as_str() == KeyFilter::every().as_str() {
         records
     } else {
-        let by = env.now() + bucket.notes().distance.allow(CLASS_SIZE_TIMEOUT, 1).min(by.since(env.now()) / 8);
+        let now = env.now();
+        let timeout = bucket.notes().distance.allow(CLASS_SIZE_TIMEOUT, 1);
+        let by = now + timeout.min(by.since(env.now()) / 8);
         // Without a count, the index shows the size.
         let Ok(Ok(tail)) = env.within(by, bucket.tail(filter, 0, 1, by)).await else { return };
         tail.entries.len() as u64 + tail.pending

@@ -30,7 +30,7 @@ const MIRROR_AGE_MAX: Duration = Duration::from_secs(600);
 #[derive(Debug, Default)]
 pub(in crate::store) struct Mirrors {
     /// What the listings of each filter have shown.
-    habits: Mutex<HashMap<Box<str>, ListingHistory>>,
+    histories: Mutex<HashMap<Box<str>, ListingHistory>>,
     /// Locked for a whole listing, because the proof must request the leader's head after the mirror's last records arrived.
     kept: AssertUnwindSafe<tokio::sync::Mutex<Option<KeptMirror>>>,
 }
@@ -46,48 +46,48 @@ struct KeptMirror {
 impl Mirrors {
     /// Whether no listing of `filter` is recorded, and there is room to record one.
     pub(super) fn is_first_listing(&self, filter: &KeyFilter) -> bool {
-        let habits = self.habits.lock();
-        habits.len() < REMEMBERED_FILTERS_MAX && !habits.contains_key(filter.as_str())
+        let histories = self.histories.lock();
+        histories.len() < REMEMBERED_FILTERS_MAX && !histories.contains_key(filter.as_str())
     }
 
     /// Records a listing: `filter` selected `keys` keys, removal markers included.
     pub(super) fn record_listing(&self, filter: &KeyFilter, keys: u64, stream: StreamState) {
-        let mut habits = self.habits.lock();
-        if let Some(habit) = habits.get_mut(filter.as_str()) {
-            habit.listed(keys, stream);
-        } else if habits.len() < REMEMBERED_FILTERS_MAX {
-            habits.insert(filter.as_str().into(), ListingHistory::new(keys, stream));
+        let mut histories = self.histories.lock();
+        if let Some(history) = histories.get_mut(filter.as_str()) {
+            history.listed(keys, stream);
+        } else if histories.len() < REMEMBERED_FILTERS_MAX {
+            histories.insert(filter.as_str().into(), ListingHistory::new(keys, stream));
         }
-        self.drop_if_unwanted(&habits);
+        self.drop_if_unwanted(&histories);
     }
 
     /// If `filter` uses the mirror, makes its next listing a first one.
     pub(in crate::store) fn forget(&self, filter: &KeyFilter) {
-        let mut habits = self.habits.lock();
-        if habits.get(filter.as_str()).is_some_and(ListingHistory::wants_mirror) {
-            habits.remove(filter.as_str());
-            self.drop_if_unwanted(&habits);
+        let mut histories = self.histories.lock();
+        if histories.get(filter.as_str()).is_some_and(ListingHistory::wants_mirror) {
+            histories.remove(filter.as_str());
+            self.drop_if_unwanted(&histories);
         }
     }
 
-    fn drop_if_unwanted(&self, habits: &HashMap<Box<str>, ListingHistory>) {
-        if !habits.values().any(ListingHistory::wants_mirror)
+    fn drop_if_unwanted(&self, histories: &HashMap<Box<str>, ListingHistory>) {
+        if !histories.values().any(ListingHistory::wants_mirror)
             && let Ok(mut kept) = self.kept.try_lock()
         {
             *kept = None;
         }
     }
 
-    /// Calls `work` with the habit of `filter`, if it has one.
-    fn with_habit<T>(&self, filter: &KeyFilter, work: impl FnOnce(&mut ListingHistory) -> T) -> Option<T> {
-        self.habits.lock().get_mut(filter.as_str()).map(work)
+    /// Calls `work` with the history of `filter`, if it has one.
+    fn with_history<T>(&self, filter: &KeyFilter, work: impl FnOnce(&mut ListingHistory) -> T) -> Option<T> {
+        self.histories.lock().get_mut(filter.as_str()).map(work)
     }
 }
 
 /// Whether this listing should try the mirror. During a pause, this counts one skipped listing.
 pub(super) fn is_due<B: Bucket>(request: &ListRequest<'_, B>) -> bool {
     let by_quorum = request.barrier.is_some();
-    request.bucket.notes().mirrors.with_habit(request.filter, |habit| habit.is_due(by_quorum)) == Some(true)
+    request.bucket.notes().mirrors.with_history(request.filter, |history| history.is_due(by_quorum)) == Some(true)
 }
 
 /// Lists from the mirror. `None` if it does not pay any more, or proved nothing.
@@ -108,7 +108,7 @@ pub(super) async fn list<B: Bucket>(request: &ListRequest<'_, B>) -> Option<List
             );
         }
     }
-    mirrors.with_habit(filter, ListingHistory::failed);
+    mirrors.with_history(filter, ListingHistory::failed);
     None
 }
 
@@ -119,16 +119,19 @@ async fn load_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Optio
     let mirrors = &bucket.notes().mirrors;
     let mut kept = mirrors.kept.lock().await;
     let Some(head) = bucket.head(by).await? else { return Ok(None) };
-    let Some(habit) = mirrors.with_habit(filter, |habit| habit.clone()).filter(|habit| habit.admits(&head)) else {
+    let Some(history) = mirrors.with_history(filter, |history| history.clone()).filter(|history| history.admits(&head))
+    else {
         *kept = None;
         return Ok(None);
     };
-    kept.take_if(|kept| {
-        let cursor = kept.mirror.cursor();
+    if let Some(current) = &*kept {
+        let cursor = current.mirror.cursor();
         // A head below the cursor is stale. That is no reason to drop the mirror: the rounds ask for another head.
-        let has_few_changes = habit.is_few(cursor, head.stream.last_seq.max(cursor));
-        kept.origin != head.origin || env.now().since(kept.loaded) >= MIRROR_AGE_MAX || !has_few_changes
-    });
+        let has_few_changes = history.is_few(cursor, head.stream.last_seq.max(cursor));
+        if current.origin != head.origin || env.now().since(current.loaded) >= MIRROR_AGE_MAX || !has_few_changes {
+            *kept = None;
+        }
+    }
     let is_reused = kept.is_some();
     let origin = head.origin.clone();
     let mut new_mirror = BucketMirror::default();
@@ -145,7 +148,7 @@ async fn load_and_prove<B: Bucket>(request: &ListRequest<'_, B>) -> Result<Optio
     match rounds::list(request, &mut current.mirror, Some(&current.origin), head).await {
         Ok(proved) => {
             if is_reused {
-                mirrors.with_habit(filter, ListingHistory::worked);
+                mirrors.with_history(filter, ListingHistory::worked);
             }
             Ok(Some(proved))
         }

@@ -74,7 +74,8 @@ pub async fn page<B: Bucket>(
     };
     let mut following = class.keys_by_name.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
     let keys = Vec::from_iter(following.by_ref().take(limit).map(|(_, key)| key.clone()));
-    let next = following.next().and_then(|_| keys.last().map(name_of));
+    let has_more = following.next().is_some();
+    let next = if has_more { keys.last().map(name_of) } else { None };
     let versions = bucket.since(filter, &keys, class.position.cursor.after, by).await?;
     // The changes show no purge and no expiry. If one name is gone, others may be too, so the next page reads an index.
     let has_lost_names = versions.len() < keys.len();

@@ -115,7 +115,7 @@ mod tests {
         let b = ScriptedBucket::with_replicas(replicas).await;
         let keys = PACED_BATCH_KEYS * 6;
         fill(&b, keys).await;
-        b.befalls(BucketVerb::Copy, faults);
+        b.inject(BucketVerb::Copy, faults);
         let began = b.raw.env().now();
         let listing = list(&b.faulty, &KeyFilter::every(), began + Duration::from_secs(10)).await.unwrap();
         assert_eq!(listing.entries.len(), keys);
@@ -138,7 +138,7 @@ mod tests {
         let second = Duration::from_secs(1);
         fill(&b, KEYS_PER_EXTRA_SECOND as usize * 2).await;
         let delayed = async |verb| {
-            b.befalls(verb, [Fault::Delay(second * 2)]);
+            b.inject(verb, [Fault::Delay(second * 2)]);
             list(&b.faulty, &KeyFilter::every(), b.raw.env().now() + second).await.map(|all| all.entries.len() as u64)
         };
         delayed(BucketVerb::Index).await.unwrap_err();
@@ -164,7 +164,7 @@ mod tests {
             (b.calls.lock().len(), b.raw.env().now().since(began))
         };
         listed().await;
-        b.befalls(BucketVerb::Drain, [Fault::Delay(delay); 6]);
+        b.inject(BucketVerb::Drain, [Fault::Delay(delay); 6]);
         assert_eq!(listed().await, (1 + 6, delay * (6 + 5)), "a head, six tails and five pauses");
         assert_eq!(listed().await, (1, Duration::ZERO));
     }

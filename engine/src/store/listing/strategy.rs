@@ -5,7 +5,7 @@
 //!
 //! [`unfinished`](super::unfinished) is not chosen here. It leaves records out, so only a caller can ask for it.
 //!
-//! Uses what the bucket's [`Notes`](crate::store::BucketNotes) say about earlier listings. Tests: those of [`super`].
+//! Uses what the bucket's [`BucketNotes`](crate::store::BucketNotes) say about earlier listings. Tests: those of [`super`].
 
 use coordproto::answer::Unknown;
 

@@ -134,7 +134,7 @@ mod tests {
     async fn waiting_listings_share_the_next_reading_but_not_the_one_under_way() {
         let b = ScriptedBucket::new().await;
         let consistency = ReadConsistency::Quorum(b.raw.barrier(b.raw.deadline()).await.unwrap());
-        b.befalls(BucketVerb::Put, [Fault::Delay(Duration::from_millis(30))]);
+        b.inject(BucketVerb::Put, [Fault::Delay(Duration::from_millis(30))]);
         futures_util::future::try_join_all((0..20).map(|_| count(&b, &consistency))).await.unwrap();
         assert_eq!(b.calls.lock().iter().filter(|verb| **verb == BucketVerb::Put).count(), 2);
     }

@@ -181,10 +181,10 @@ async fn read_tail<B: Bucket>(
     last_seq: Option<u64>,
 ) -> Result<StreamTail, MirrorFailure> {
     let ListRequest { bucket, by, .. } = *request;
-    let most = if request.is_paced { PACED_BATCH_KEYS } else { BATCH_KEYS };
+    let max_records = if request.is_paced { PACED_BATCH_KEYS } else { BATCH_KEYS };
     let tail = match last_seq {
-        Some(last_seq) => bucket.tail_through(mirror.cursor(), last_seq, most, by).await?,
-        None => bucket.tail(&KeyFilter::every(), mirror.cursor(), most, by).await?,
+        Some(last_seq) => bucket.tail_through(mirror.cursor(), last_seq, max_records, by).await?,
+        None => bucket.tail(&KeyFilter::every(), mirror.cursor(), max_records, by).await?,
     };
     if tail.others > 0 {
         return Err(unusable("a record of another writer's format"));

@@ -13,79 +13,89 @@ use crate::env::Instant;
 use crate::store::{KeyScan, NewestVersion, ScannedRecord};
 
 /// A scan with a fault.
-pub struct FaultyPass<P> {
-    below: P,
+pub struct FaultyScan<P> {
+    inner: P,
     bucket: String,
     script: Arc<FaultScript>,
     fault: Fault,
     delivered: usize,
     /// Deliveries to repeat once all have arrived.
-    again: VecDeque<ScannedRecord>,
-    replaying: bool,
+    to_repeat: VecDeque<ScannedRecord>,
+    is_replaying: bool,
     /// Whether it has reported that none are pending. Later deliveries are changes.
-    followed: bool,
+    has_caught_up: bool,
 }
 
-impl<P> FaultyPass<P> {
-    pub(super) fn new(below: P, bucket: String, script: Arc<FaultScript>, fault: Fault) -> FaultyPass<P> {
-        let again = VecDeque::new();
-        FaultyPass { below, bucket, script, fault, delivered: 0, again, replaying: false, followed: false }
+impl<P> FaultyScan<P> {
+    pub(super) fn new(inner: P, bucket: String, script: Arc<FaultScript>, fault: Fault) -> FaultyScan<P> {
+        FaultyScan {
+            inner,
+            bucket,
+            script,
+            fault,
+            delivered: 0,
+            to_repeat: VecDeque::new(),
+            is_replaying: false,
+            has_caught_up: false,
+        }
     }
 }
 
-impl<P: KeyScan> KeyScan for FaultyPass<P> {
+impl<P: KeyScan> KeyScan for FaultyScan<P> {
     fn to_deliver(&self) -> u64 {
-        if self.fault == Fault::Split(0) { 0 } else { self.below.to_deliver() }
+        if self.fault == Fault::Split(0) { 0 } else { self.inner.to_deliver() }
     }
 
     async fn next(&mut self, by: Instant) -> Result<ScannedRecord, Unknown> {
         let lost = |cause| Unknown::settled("pass", self.bucket.as_str(), cause);
         match self.fault {
-            Fault::Silent(most) if self.delivered >= most => {
+            Fault::Silent(count) if self.delivered >= count => {
                 self.script.env.sleep_until(by).await;
                 return Err(lost(Cause::Timeout));
             }
-            Fault::Broken(most) if self.delivered >= most => {
+            Fault::Broken(count) if self.delivered >= count => {
                 return Err(lost(Cause::Garbage("a delivery is missing".into())));
             }
             Fault::Slow(wait) => self.script.env.sleep(wait).await,
             _ => {}
         }
-        if self.replaying
-            && let Some(again) = self.again.pop_front()
+        if self.is_replaying
+            && let Some(repeated) = self.to_repeat.pop_front()
         {
-            return Ok(ScannedRecord { pending: self.again.len() as u64, ..again });
+            return Ok(ScannedRecord { pending: self.to_repeat.len() as u64, ..repeated });
         }
-        let mut delivery = self.below.next(by).await?;
+        let mut delivery = self.inner.next(by).await?;
         self.delivered += 1;
         match self.fault {
-            Fault::Split(most) if self.delivered >= most => delivery.pending = 0,
+            Fault::Split(count) if self.delivered >= count => delivery.pending = 0,
             Fault::Replay => {
-                self.replaying |= delivery.pending == 0;
-                self.again.push_back(delivery.clone());
+                self.is_replaying |= delivery.pending == 0;
+                self.to_repeat.push_back(delivery.clone());
                 delivery.pending += 1;
             }
             _ => {}
         }
-        let initial = !self.followed;
-        self.followed |= delivery.pending == 0;
+        let is_snapshot = !self.has_caught_up;
+        self.has_caught_up |= delivery.pending == 0;
         if let Some(key) = &delivery.key {
-            let old = self.script.old(&self.bucket, key).map(|old| old.version);
-            let old = old.filter(|old| old.revision < delivery.version.revision);
-            if let (Fault::Stale, true, Some(old)) = (self.fault, initial, old) {
+            if self.fault == Fault::Stale
+                && is_snapshot
+                && let Some(old) = self.script.stale_version(&self.bucket, key)
+                && old.version.revision < delivery.version.revision
+            {
                 // The member catches up, and the newer version follows as a change.
-                self.again.push_back(delivery.clone());
-                delivery.version = old;
+                self.to_repeat.push_back(delivery.clone());
+                delivery.version = old.version;
             } else {
                 let last = NewestVersion { version: delivery.version.clone(), trail: AttemptTrail::default() };
                 self.script.remember(&self.bucket, key, Some(&last));
             }
-            self.replaying |= self.fault == Fault::Stale && self.followed;
+            self.is_replaying |= self.fault == Fault::Stale && self.has_caught_up;
         }
         Ok(delivery)
     }
 
     async fn end(self, by: Instant) -> Result<(), Unknown> {
-        self.below.end(by).await
+        self.inner.end(by).await
     }
 }

@@ -61,7 +61,8 @@ impl Agent for Agents {
         let TurnAttempt { seat, pace, .. } = attempt;
         let _running = self.activity.turn();
         let mark = pace.mark();
-        let at_work = async {
+        // The brake's record shows the next process that this seat was at work, if this one dies during the turn.
+        let mark_for_brake = async {
             mark.is_due().await;
             let _working = self.brakes.begin(seat.handle()).await;
             drop(mark);
@@ -73,15 +74,16 @@ impl Agent for Agents {
             }
             AssertUnwindSafe(self.turns.attempt(attempt)).catch_unwind().await
         };
-        let turn = unless(at_work, turn).await.expect("the mark never ends");
-        let ended = turn
+        let caught = unless(mark_for_brake, turn).await.expect("the mark never ends");
+        let result = caught
             .unwrap_or_else(|_| Err(AttemptStop::Failed { error: "the turn panicked".to_owned(), is_charged: false }));
-        if ended.is_ok() {
+        if result.is_ok() {
             self.activity.complete();
         }
-        if matches!(ended, Ok(_) | Err(AttemptStop::Failed { .. } | AttemptStop::Refused(_))) {
+        // Only a turn that ran to its own end shows that the seat does not kill the process.
+        if matches!(result, Ok(_) | Err(AttemptStop::Failed { .. } | AttemptStop::Refused(_))) {
             self.brakes.clear(seat.handle()).await;
         }
-        ended
+        result
     }
 }

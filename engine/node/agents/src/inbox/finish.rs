@@ -6,6 +6,7 @@
 use coordproto::answer::Error;
 use crewlet_state::fleet_store::FleetStore;
 use crewlet_state::mail::channels;
+use crewlet_state::mail::post::is_erased;
 use crewlet_state::support::race::unless;
 use engine::backoff::Backoff;
 use engine::env::Env;
@@ -16,57 +17,71 @@ use nodeproto::record::delivery::Waiting;
 use nodeproto::record::outcome::Outcome;
 use tokio::sync::oneshot;
 
+/// When the outcome and the removal are sent.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum WriteTiming {
+    AtOnce,
+    /// Together with the writes of other seats, so that the brokers wake up once for all.
+    InBurst,
+}
+
 /// The removals of one seat that wait for a burst.
 #[derive(Default)]
 pub(super) struct PendingRemovals(Vec<PendingRemoval>);
 
 struct PendingRemoval {
     /// Dropping it sends the removal at once.
-    _hold: oneshot::Sender<()>,
+    _delay: oneshot::Sender<()>,
     /// Closed when the deliveries are removed.
     removed: oneshot::Receiver<()>,
 }
 
 impl PendingRemovals {
-    /// Stores the outcome, and starts the removal. With `later`, both wait for a burst, and this waits for the outcome only.
-    pub(super) async fn finish(
+    /// Stores the outcome, and then removes the deliveries. A crash in between leaves deliveries that the next holder skips.
+    ///
+    /// In a burst, it returns once the outcome is stored, and the removal stays pending.
+    pub(super) async fn conclude_and_remove(
         &mut self,
         env: &Env,
         fleet_store: &FleetStore,
         rows: Vec<Row<Waiting>>,
         outcome: Outcome,
-        later: bool,
+        timing: WriteTiming,
     ) {
         let env = env.clone();
         let fleet_store = fleet_store.clone();
-        // An asker waits for the answer.
-        let later = later && !rows.iter().any(|row| channels::is_message(&row.record.delivery));
-        let (stores, stored) = oneshot::channel::<()>();
-        let (_hold, held) = oneshot::channel::<()>();
-        let (removes, removed) = oneshot::channel::<()>();
+        // The removal also sends the answer to an ask, and the asker must not wait for a burst.
+        let waits_for_burst =
+            timing == WriteTiming::InBurst && !rows.iter().any(|row| channels::is_message(&row.record.delivery));
+        // These channels carry no value. Each signals by the drop of its sender.
+        let (signal_stored, stored) = oneshot::channel::<()>();
+        let (delay, delay_ended) = oneshot::channel::<()>();
+        let (signal_removed, removed) = oneshot::channel::<()>();
+        // A task of its own, because the loss of the seat drops this future.
         tasks::detach(async move {
             let seat = rows.first().map(|row| &*row.record.seat);
-            let failed = |error| tracing::warn!(seat, %error, "turn_not_recorded");
-            if later {
+            let log_failure = |error| tracing::warn!(seat, %error, "turn_not_recorded");
+            if waits_for_burst {
                 fleet_store.bursts().next_step().await;
             }
-            let store_outcome = || failover::wait_for_successor(&env, conclude(&fleet_store, &rows, &outcome));
-            Backoff::default().retry(&env, store_outcome, failed).await;
-            drop((stores, outcome));
-            if later {
-                unless(held, fleet_store.bursts().next_second()).await;
+            let store = || failover::wait_for_successor(&env, store_outcomes(&fleet_store, &rows, &outcome));
+            Backoff::default().retry(&env, store, log_failure).await;
+            drop(signal_stored);
+            drop(outcome);
+            if waits_for_burst {
+                unless(delay_ended, fleet_store.bursts().next_second()).await;
             }
-            Backoff::default().retry(&env, || remove(&env, &fleet_store, &rows), failed).await;
-            drop(removes);
+            Backoff::default().retry(&env, || remove(&env, &fleet_store, &rows), log_failure).await;
+            drop(signal_removed);
         });
-        self.0.push(PendingRemoval { _hold, removed });
-        let _ended = stored.await;
-        if !later {
+        self.0.push(PendingRemoval { _delay: delay, removed });
+        let _closed = stored.await;
+        if !waits_for_burst {
             self.flush().await;
         }
     }
 
-    /// Takes those of one turn.
+    /// Takes over the removals of a lane, and forgets those that have ended.
     pub(super) fn extend(&mut self, more: PendingRemovals) {
         self.0.retain_mut(|earlier| earlier.removed.try_recv() == Err(oneshot::error::TryRecvError::Empty));
         self.0.extend(more.0);
@@ -74,19 +89,37 @@ impl PendingRemovals {
 
     /// Sends the removals now, and waits for them.
     pub(super) async fn flush(&mut self) {
+        // Collecting drops every delay before the first wait, so the removals leave together.
         let pending: Vec<_> = std::mem::take(&mut self.0).into_iter().map(|removal| removal.removed).collect();
         for removed in pending {
-            let _ended = removed.await;
+            let _closed = removed.await;
         }
     }
 }
 
-async fn conclude(fleet_store: &FleetStore, rows: &[Row<Waiting>], outcome: &Outcome) -> Result<(), Error> {
-    let record = rows.iter().map(|Row { record, .. }| async move {
+/// Stores the turn's outcome in the ledger, once for each delivery.
+async fn store_outcomes(fleet_store: &FleetStore, rows: &[Row<Waiting>], outcome: &Outcome) -> Result<(), Error> {
+    let writes = rows.iter().map(|Row { record, .. }| async move {
         let outcome = outcome.clone().of_delivery(record.conversation.as_ref(), &record.delivery);
-        super::fate::conclude(fleet_store, &record.seat, &record.delivery.id, &outcome).await
+        store_outcome(fleet_store, &record.seat, &record.delivery.id, &outcome).await
     });
-    try_join_all(record).await.map(drop)
+    try_join_all(writes).await.map(drop)
+}
+
+async fn store_outcome(fleet_store: &FleetStore, seat: &str, id: &str, outcome: &Outcome) -> Result<(), Error> {
+    let is_stored = fleet_store.outcomes().conclude(seat, id, outcome).await?;
+    if is_stored {
+        return Ok(());
+    }
+    let Some(key) = &outcome.conversation else { return Ok(()) };
+    // Another outcome came first. If an erasure stored it, this turn has written the history back, and must delete it.
+    Box::pin(async {
+        if is_erased(fleet_store, seat, id).await? {
+            fleet_store.histories().delete_current((seat, Some(key))).await?;
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Removes deliveries that have an outcome. An ask stays until it is answered, so the next holder answers after a crash.
@@ -94,6 +127,6 @@ pub(super) async fn remove(env: &Env, fleet_store: &FleetStore, rows: &[Row<Wait
     for Row { record, .. } in rows {
         channels::settle(env, fleet_store, &record.seat, &record.delivery, None).await?;
     }
-    let remove = rows.iter().map(|row| async move { fleet_store.inbox().remove(row).await });
-    try_join_all(remove).await.map(drop)
+    let removals = rows.iter().map(|row| fleet_store.inbox().remove(row));
+    try_join_all(removals).await.map(drop)
 }

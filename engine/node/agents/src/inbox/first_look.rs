@@ -16,10 +16,14 @@ use tokio::sync::oneshot;
 const SEATS_MIN: usize = 8;
 
 /// How often the shared request may time out. Its reply may be too large for slow brokers.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
-/// A seat, and where its answer goes.
-type FirstLookRequest = (String, oneshot::Sender<u64>);
+/// A seat that waits for the next look.
+struct FirstLookRequest {
+    seat: String,
+    /// Gets the inbox's sequence if the seat has no delivery. Dropping it makes the seat read its own inbox.
+    reply: oneshot::Sender<u64>,
+}
 
 /// The seats that wait for the next look.
 #[derive(Default)]
@@ -28,33 +32,34 @@ pub(super) struct FirstLook(Arc<Mutex<Vec<FirstLookRequest>>>);
 impl FirstLook {
     /// A sequence of the inbox after this call at which the seat had no delivery. Without one, the seat reads its inbox.
     pub(super) async fn empty_at(&self, env: &Env, fleet_store: &FleetStore, seat: &str) -> Option<u64> {
-        let (answer, answered) = oneshot::channel();
+        let (reply, replied) = oneshot::channel();
         let is_first = {
-            let mut asked = self.0.lock();
-            asked.push((seat.to_owned(), answer));
-            asked.len() == 1
+            let mut requests = self.0.lock();
+            requests.push(FirstLookRequest { seat: seat.to_owned(), reply });
+            requests.len() == 1
         };
         if is_first {
-            // The other seats wait for it, also if this one ends.
-            tasks::detach(look(env.clone(), fleet_store.clone(), self.0.clone()));
+            // A task of its own, because the other seats need the look even if this seat ends.
+            tasks::detach(look_for_all(env.clone(), fleet_store.clone(), self.0.clone()));
         }
-        answered.await.ok()
+        replied.await.ok()
     }
 }
 
-async fn look(env: Env, fleet_store: FleetStore, asked: Arc<Mutex<Vec<FirstLookRequest>>>) {
+async fn look_for_all(env: Env, fleet_store: FleetStore, requests: Arc<Mutex<Vec<FirstLookRequest>>>) {
     fleet_store.bursts().next().await;
+    // The seats that the same burst has started may still join.
     tokio::task::yield_now().await;
-    let asked = std::mem::take(&mut *asked.lock());
+    let requests = std::mem::take(&mut *requests.lock());
     let mut retry = Backoff::default();
-    for _ in 0..TRIES {
-        if asked.iter().filter(|(_, answer)| !answer.is_closed()).count() < SEATS_MIN {
+    for _ in 0..ATTEMPTS_MAX {
+        if requests.iter().filter(|request| !request.reply.is_closed()).count() < SEATS_MIN {
             return;
         }
         match fleet_store.inbox().seats_waiting_at().await {
             Ok((waiting, seq)) => {
-                for (_, answer) in asked.into_iter().filter(|(seat, _)| !waiting.contains(seat)) {
-                    let _ended = answer.send(seq);
+                for request in requests.into_iter().filter(|request| !waiting.contains(&request.seat)) {
+                    let _seat_may_have_ended = request.reply.send(seq);
                 }
                 return;
             }

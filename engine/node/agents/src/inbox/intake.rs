@@ -1,7 +1,7 @@
 //! Decides whether the node accepts a message or a webhook. What it refuses is not stored.
 //!
-//! Intake needs no signing secret, except for Slack's challenge: [`ingress`] verifies what was stored. Uses the limits of the
-//! slot `inbox`. Tests: `intake/tests.rs`, `inbox/tests/webhooks.rs`, `engine/node/tests/http/deliveries.rs`.
+//! Intake needs no signing secret, except for Slack's challenge: the node's duty `ingress` verifies what was stored. Uses the limits of the
+//! slot `inbox`. Tests: `inbox/intake/tests.rs`, `engine/node/src/tests/inbox/webhooks.rs`, `engine/node/tests/http/deliveries.rs`.
 
 pub mod body;
 pub mod conversation;
@@ -104,20 +104,22 @@ pub async fn message_with_id(
     delivery: &Delivery,
 ) -> Result<(), IntakeRefusal> {
     let id = &delivery.id;
-    let is_other = |owner: Option<IdOwner>| owner.is_some_and(|owner| owner.differs_from(conversation, delivery));
+    let is_other_message =
+        |owner: Option<IdOwner>| owner.is_some_and(|owner| owner.differs_from(conversation, delivery));
     let accepted = async {
         channels::check_id(fleet_store, id).await?;
         // A dead letter keeps no message with its id from a turn, so this check cannot follow the write.
-        if is_other(ids::dead_owner(fleet_store, seat, id).await?) {
+        if is_other_message(ids::dead_owner(fleet_store, seat, id).await?) {
             return Err(IntakeRefusal::IdReused);
         }
         // Of two messages that arrive together, the write decides which one has the id.
-        if !offer(fleet_store, seat, conversation, delivery).await? {
-            if is_other(ids::owner(fleet_store, seat, id).await?) {
+        let is_new = offer(fleet_store, seat, conversation, delivery).await?;
+        if !is_new {
+            if is_other_message(ids::owner(fleet_store, seat, id).await?) {
                 return Err(IntakeRefusal::IdReused);
             }
             skips.record(vec![skipped(seat, delivery, SkipReason::Waiting)]).await;
-        } else if is_other(ids::ended_owner(fleet_store, seat, id).await?) {
+        } else if is_other_message(ids::ended_owner(fleet_store, seat, id).await?) {
             // The seat would remove it too, unless it stays paused until the outcome has expired.
             if let Some(refused) = fleet_store.inbox().delivery(seat, id).await? {
                 fleet_store.inbox().remove(&refused).await?;
@@ -136,7 +138,7 @@ async fn offer(
     conversation: Option<&ConversationKey>,
     delivery: &Delivery,
 ) -> Result<bool, IntakeRefusal> {
-    let announcement = stored(fleet_store.inbox().offer(seat, conversation, delivery).await)?;
+    let announcement = announcement_of(fleet_store.inbox().offer(seat, conversation, delivery).await)?;
     let is_new = announcement.is_some();
     announce(fleet_store, &subject(seat), announcement).await;
     Ok(is_new)
@@ -167,14 +169,15 @@ pub async fn webhook(
         // Its text can be larger than its record, and an accepted webhook must fit into the seat's inbox.
         let text_bytes = serde_json::to_vec(&body.text(&hook)?).expect("a text has a JSON form").len();
         let hook = hook.named(env.random());
-        stored(fleet_store.inbox().offer_webhook(&hook, text_bytes + DELIVERY_BYTES).await)?;
+        announcement_of(fleet_store.inbox().offer_webhook(&hook, text_bytes + DELIVERY_BYTES).await)?;
         announce(fleet_store, HOOKS, None).await;
         Ok(WebhookAnswer::Stored)
     };
     received.await.inspect_err(IntakeRefusal::count)
 }
 
-fn stored(offered: Result<Offered, Error>) -> Result<Option<Announcement>, IntakeRefusal> {
+/// The announcement of a stored delivery. `None` if its id was already in the inbox.
+fn announcement_of(offered: Result<Offered, Error>) -> Result<Option<Announcement>, IntakeRefusal> {
     match offered? {
         Offered::Refused(full) => Err(IntakeRefusal::Full(full)),
         Offered::Stored(announcement) => Ok(announcement),

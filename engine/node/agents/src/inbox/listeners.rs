@@ -17,10 +17,10 @@ use super::wake::{InboxWaker, listen};
 use super::{SUBJECT, subject};
 
 /// This many seats of a node always get a subscription of their own.
-const OWN_MIN: usize = 1024;
+const OWN_SUBSCRIPTIONS_MIN: usize = 1024;
 
-/// So does this part of the company. Fewer than this many nodes can hold more at one time.
-const PARTS: usize = 8;
+/// So does one part in this many of the company's seats. Fewer than this many nodes can then use the shared subscription.
+const COMPANY_PARTS: usize = 8;
 
 /// The subscriptions of a node's seats.
 #[derive(Default)]
@@ -28,54 +28,54 @@ pub(super) struct SeatListeners {
     /// Each seat with its own subscription holds a clone.
     own: Arc<()>,
     /// It ends with its last seat.
-    shared: Mutex<Weak<SeatListenersInner>>,
+    shared: Mutex<Weak<SharedSubscription>>,
 }
 
-struct SeatListenersInner {
+struct SharedSubscription {
     seats: Arc<Mutex<ListeningSeats>>,
     _listening: Task<()>,
 }
 
 #[derive(Default)]
 struct ListeningSeats {
-    wakes: HashMap<String, Weak<InboxWaker>>,
+    wakers: HashMap<String, Weak<InboxWaker>>,
     /// Whether the subscription was tried. Before that, a seat must not read its inbox.
     has_begun: bool,
 }
 
-/// A seat's place in the shared subscription.
+/// Keeps a seat in the shared subscription until it is dropped.
 struct ListenerGuard<'a> {
-    shared: Arc<SeatListenersInner>,
+    shared: Arc<SharedSubscription>,
     seat: &'a str,
-    wake: Weak<InboxWaker>,
+    waker: Weak<InboxWaker>,
 }
 
 impl Drop for ListenerGuard<'_> {
     fn drop(&mut self) {
-        let wakes = &mut self.shared.seats.lock().wakes;
+        let wakers = &mut self.shared.seats.lock().wakers;
         // A later tenure of the seat may have begun.
-        if wakes.get(self.seat).is_some_and(|wake| wake.ptr_eq(&self.wake)) {
-            wakes.remove(self.seat);
+        if wakers.get(self.seat).is_some_and(|waker| waker.ptr_eq(&self.waker)) {
+            wakers.remove(self.seat);
         }
     }
 }
 
 impl SeatListeners {
-    /// Tells `wake` of each announcement for a seat, in a company with this many seats. It never ends.
+    /// Passes each announcement for a seat to `waker`. It never ends.
     pub(super) async fn listen(
         &self,
         env: &Env,
         fleet_store: &FleetStore,
         seat: &str,
-        wake: &Arc<InboxWaker>,
-        company: usize,
+        waker: &Arc<InboxWaker>,
+        company_seats: usize,
     ) {
-        if Arc::strong_count(&self.own) <= OWN_MIN.max(company / PARTS) {
+        if Arc::strong_count(&self.own) <= OWN_SUBSCRIPTIONS_MIN.max(company_seats / COMPANY_PARTS) {
             let _counted = self.own.clone();
             let subject = subject(seat);
-            return Box::pin(listen(env, fleet_store, &subject, wake)).await;
+            return Box::pin(listen(env, fleet_store, &subject, waker)).await;
         }
-        let _place = self.join(env, fleet_store, seat, wake);
+        let _membership = self.join(env, fleet_store, seat, waker);
         std::future::pending().await
     }
 
@@ -84,43 +84,45 @@ impl SeatListeners {
         env: &Env,
         fleet_store: &FleetStore,
         seat: &'a str,
-        wake: &Arc<InboxWaker>,
+        waker: &Arc<InboxWaker>,
     ) -> ListenerGuard<'a> {
         let mut known = self.shared.lock();
         let shared = known.upgrade().unwrap_or_else(|| {
             let seats = Arc::<Mutex<ListeningSeats>>::default();
             let listening = tasks::spawn(listen_for_all(env.clone(), fleet_store.clone(), seats.clone()));
-            Arc::new(SeatListenersInner { seats, _listening: listening })
+            Arc::new(SharedSubscription { seats, _listening: listening })
         });
         *known = Arc::downgrade(&shared);
         let mut seats = shared.seats.lock();
-        seats.wakes.insert(seat.to_owned(), Arc::downgrade(wake));
+        seats.wakers.insert(seat.to_owned(), Arc::downgrade(waker));
         if seats.has_begun {
             // An announcement before this moment was missed.
-            wake.tell(None);
+            waker.wake(None);
         }
         drop(seats);
-        ListenerGuard { shared, seat, wake: Arc::downgrade(wake) }
+        ListenerGuard { shared, seat, waker: Arc::downgrade(waker) }
     }
 }
 
 /// As [`listen`], for all `seats`.
 async fn listen_for_all(env: Env, fleet_store: FleetStore, seats: Arc<Mutex<ListeningSeats>>) {
-    let heard = |event| match event {
+    let on_event = |event| match event {
         TopicEvent::Subscribed => {
             let mut seats = seats.lock();
             seats.has_begun = true;
-            seats.wakes.values().filter_map(Weak::upgrade).for_each(|wake| wake.tell(None));
+            for waker in seats.wakers.values().filter_map(Weak::upgrade) {
+                waker.wake(None);
+            }
         }
         TopicEvent::Reconnected => {}
         TopicEvent::Message(seat, message) => {
-            if let Some(wake) = seats.lock().wakes.get(&seat).and_then(Weak::upgrade) {
-                wake.tell(Announcement::decode(&message.payload));
+            if let Some(waker) = seats.lock().wakers.get(&seat).and_then(Weak::upgrade) {
+                waker.wake(Announcement::decode(&message.payload));
             }
         }
     };
-    let not_heard = |unknown| tracing::debug!(subject = SUBJECT, %unknown, "inbox_not_heard");
-    Topic(&env, fleet_store.broadcast(), &format!("{SUBJECT}.*")).hear(heard, not_heard).await;
+    let log_failure = |unknown| tracing::debug!(subject = SUBJECT, %unknown, "inbox_not_heard");
+    Topic(&env, fleet_store.broadcast(), &format!("{SUBJECT}.*")).hear(on_event, log_failure).await;
 }
 
 #[cfg(test)]
@@ -138,7 +140,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn seats_above_a_part_of_the_company_share_one_subscription() {
-        for (company, own) in [(2_000, OWN_MIN), (9_000, 9_000 / PARTS), (100_000, 1_200)] {
+        for (company_seats, own) in [(2_000, OWN_SUBSCRIPTIONS_MIN), (9_000, 9_000 / COMPANY_PARTS), (100_000, 1_200)] {
             let env = Env::seeded(1);
             let options = coordination::CoordinationOptions {
                 node: Some("n1".to_owned()),
@@ -149,16 +151,16 @@ mod tests {
             let store = MemoryStore::new(env.clone());
             let fleet_store = FleetStore::open(env.clone(), &store, options).await.unwrap();
             let listeners = Arc::new(SeatListeners::default());
-            let wakes: Vec<Arc<InboxWaker>> = (0..1_200).map(|_| Arc::default()).collect();
+            let wakers: Vec<Arc<InboxWaker>> = (0..1_200).map(|_| Arc::default()).collect();
             let mut listening = Vec::new();
-            for (at, wake) in wakes.iter().enumerate() {
-                let (listeners, (env, fleet_store), wake) =
-                    (listeners.clone(), (env.clone(), fleet_store.clone()), wake.clone());
+            for (at, waker) in wakers.iter().enumerate() {
+                let (listeners, (env, fleet_store), waker) =
+                    (listeners.clone(), (env.clone(), fleet_store.clone()), waker.clone());
                 let listen =
-                    async move { listeners.listen(&env, &fleet_store, &format!("s{at}"), &wake, company).await };
+                    async move { listeners.listen(&env, &fleet_store, &format!("s{at}"), &waker, company_seats).await };
                 listening.push(tasks::spawn(listen));
-                wakes[at].until_heard().await;
-                assert!(matches!(wakes[at].take(), HeardAnnouncements::Change), "each seat learns that it listens");
+                wakers[at].until_heard().await;
+                assert!(matches!(wakers[at].take(), HeardAnnouncements::Change), "each seat learns that it listens");
             }
             assert_eq!(Arc::strong_count(&listeners.own) - 1, own);
 
@@ -167,7 +169,7 @@ mod tests {
             }
             env.sleep(MS).await;
             let woken: Vec<usize> =
-                (0..1_200).filter(|at| !matches!(wakes[*at].take(), HeardAnnouncements::Nothing)).collect();
+                (0..1_200).filter(|at| !matches!(wakers[*at].take(), HeardAnnouncements::Nothing)).collect();
             assert_eq!(woken, [3, 1_199]);
 
             drop(listening);

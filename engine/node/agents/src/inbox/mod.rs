@@ -1,19 +1,29 @@
 //! How deliveries reach the seats of this node, and leave their inboxes.
 //!
-//! [`work`](Inboxes::work) is the loop of one held seat, in `worker.rs`. Uses the slot `inbox`, whose
-//! deliveries are records: `docs/internals/delivery.md`. Tests: `inbox/tests.rs`.
+//! [`work`](Inboxes::work) runs for each held seat. A message passes these modules:
+//!
+//! | module | its step |
+//! | --- | --- |
+//! | `listeners`, `wake` | The sender stores a delivery and announces it. The announcement wakes the seat's loop. |
+//! | `worker`, `announced` | The loop gets a turn permit, reads the inbox, and starts a *lane* for each conversation. |
+//! | `lane` | The lane skips what has an outcome, chooses the deliveries of a turn, and passes the `valve`. |
+//! | `attempts`, `counts` | The attempt is counted as failed in advance, in case it kills the process. |
+//! | `agent` | The agent runs the [turn](crate::turn). |
+//! | `finish` | The outcome is stored, and only then the deliveries are removed. The lane closes the journal last. |
+//! | `rest` | After an attempt without an outcome, the deliveries stay, and the lane waits for the next attempt. |
+//!
+//! Uses the slot `inbox`. Protocol: `docs/internals/delivery.md`. Tests: `inbox/tests.rs`.
 
 mod agent;
 pub mod announced;
 pub mod attempts;
 mod counts;
-mod fate;
 mod finish;
 mod first_look;
-mod held;
 pub mod intake;
 mod lane;
 mod listeners;
+mod operator;
 mod rest;
 pub mod signature;
 mod skips;
@@ -21,6 +31,7 @@ mod skips;
 pub(crate) mod tests;
 mod valve;
 mod wake;
+mod worked_seat;
 mod worker;
 
 use std::collections::BTreeMap;
@@ -41,12 +52,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use self::agent::{Agent, Agents};
-pub use self::fate::{discard, erase_all, remove_journal};
 use self::first_look::FirstLook;
-use self::held::WorkedSeat;
 use self::listeners::SeatListeners;
+pub use self::operator::{discard, erase_all, remove_journal};
 pub use self::skips::SkipLog;
 pub use self::wake::{InboxWaker, listen};
+use self::worked_seat::WorkedSeat;
 use self::worker::InboxWorker;
 use crate::seats::Seat;
 use crate::turn::TurnPermits;
@@ -57,7 +68,7 @@ pub const ASK_AFTER: (Duration, Duration) = (Duration::from_secs(30), Duration::
 /// The first wait when that request has failed after a reconnect.
 const RETRY_AFTER_RECONNECT: Duration = Duration::from_millis(250);
 
-/// Where the node that verifies webhooks hears of new ones.
+/// The subject on which stored webhooks are announced to the node that verifies them.
 pub const HOOKS: &str = "hooks";
 
 /// The inboxes of the seats that this node holds. Clones share them.
@@ -69,9 +80,10 @@ struct InboxesInner {
     fleet_store: FleetStore,
     runtime: Runtime,
     waits: Waits,
-    places: TurnPermits,
+    /// Limits the turns of all seats to `node.max_concurrent`.
+    permits: TurnPermits,
     /// Wakes the loops of this node's seats, by handle.
-    seats: Mutex<BTreeMap<String, Weak<InboxWaker>>>,
+    wakers: Mutex<BTreeMap<String, Weak<InboxWaker>>>,
     first_look: FirstLook,
     listeners: SeatListeners,
     skips: SkipLog,
@@ -81,7 +93,7 @@ struct InboxesInner {
 impl Inboxes {
     /// The inboxes of a node that holds no seat yet. At most `max_concurrent` turns run at once, and the others wait.
     ///
-    /// Says in `waits` why deliveries wait, and in `skips` which get no turn.
+    /// It records in `waits` why deliveries wait, and in `skips` which ones get no turn.
     pub fn new(
         env: Env,
         fleet_store: FleetStore,
@@ -90,22 +102,19 @@ impl Inboxes {
         waits: Waits,
         skips: SkipLog,
     ) -> Inboxes {
-        let places = TurnPermits::new(max_concurrent);
-        let (seats, first_look, listeners) = Default::default();
-        let wall = env.clone();
-        let fleet = fleet_store.clone();
-        let clock = Box::new(move || fleet.time(&wall));
+        let clock_env = env.clone();
+        let clock_store = fleet_store.clone();
         Inboxes(Arc::new(InboxesInner {
             env,
             fleet_store,
             runtime,
             waits,
-            places,
-            seats,
-            first_look,
-            listeners,
+            permits: TurnPermits::new(max_concurrent),
+            wakers: Mutex::default(),
+            first_look: FirstLook::default(),
+            listeners: SeatListeners::default(),
             skips,
-            clock,
+            clock: Box::new(move || clock_store.time(&clock_env)),
         }))
     }
 
@@ -113,20 +122,20 @@ impl Inboxes {
     ///
     /// After a voluntary end it finishes the running turns. After a fenced one it drops them at once.
     pub async fn work(&self, seat: &Seat, agent: &impl Agent) {
-        let InboxesInner { env, fleet_store, runtime, waits, seats, listeners, .. } = &*self.0;
-        let wake = Arc::new(InboxWaker::default());
-        let company = runtime.current().map_or(0, |applied| applied.company.roles.len());
-        seats.lock().insert(seat.handle().to_owned(), Arc::downgrade(&wake));
+        let InboxesInner { env, fleet_store, runtime, waits, wakers, listeners, .. } = &*self.0;
+        let waker = Arc::new(InboxWaker::default());
+        let company_seats = runtime.current().map_or(0, |applied| applied.company.roles.len());
+        wakers.lock().insert(seat.handle().to_owned(), Arc::downgrade(&waker));
         let held = WorkedSeat::new(&self.0, seat);
-        let mut worker = InboxWorker::new(&held, &wake);
+        let mut worker = InboxWorker::new(&held, &waker);
         tokio::select! {
             biased;
             () = seat.fenced() => {}
             () = worker.run(agent) => {}
-            () = listeners.listen(env, fleet_store, seat.handle(), &wake, company) => {}
+            () = listeners.listen(env, fleet_store, seat.handle(), &waker, company_seats) => {}
         }
         waits.forget(seat.handle());
-        held.counts.spare_cut_off(env);
+        held.counts.take_back_interrupted(env);
     }
 
     /// Wakes the seats whose deliveries were not announced, because a message was lost. It never ends.
@@ -135,18 +144,22 @@ impl Inboxes {
     pub async fn run(&self, lossy: &Notify) {
         let InboxesInner { env, fleet_store, .. } = &*self.0;
         let mut reconnects = fleet_store.broadcast().reconnects();
-        // `Some` from a reconnect to the next answer. The broker that was lost may have led the inbox.
+        // `Some` from a reconnect to the next reply. The lost member may have led the inbox, so
+        // the first requests may fail.
         let mut retry: Option<Backoff> = None;
         loop {
             let due = async {
                 match &mut retry {
                     Some(retry) => retry.wait(env).await,
                     None => {
-                        env.sleep(fleet_store.bursts().align(ASK_AFTER.0 + env.jitter(ASK_AFTER.1 - ASK_AFTER.0))).await
+                        let (shortest, longest) = ASK_AFTER;
+                        let interval = shortest + env.jitter(longest - shortest);
+                        env.sleep(fleet_store.bursts().align(interval)).await;
                     }
                 }
             };
-            if unless(reconnects.next(), unless(lossy.notified(), due)).await.is_none() {
+            let has_reconnected = unless(reconnects.next(), unless(lossy.notified(), due)).await.is_none();
+            if has_reconnected {
                 retry = Some(Backoff::new(RETRY_AFTER_RECONNECT, ASK_AFTER.0));
             }
             if fleet_store.is_overloaded() {
@@ -162,11 +175,11 @@ impl Inboxes {
 
     /// Wakes each seat of this node that has a delivery.
     async fn wake_waiting_seats(&self) -> Result<(), Unknown> {
-        let InboxesInner { fleet_store, seats, .. } = &*self.0;
+        let InboxesInner { fleet_store, wakers, .. } = &*self.0;
         let held: Vec<(String, Arc<InboxWaker>)> = {
-            let mut seats = seats.lock();
-            seats.retain(|_, wake| wake.strong_count() > 0);
-            seats.iter().filter_map(|(handle, wake)| Some((handle.clone(), wake.upgrade()?))).collect()
+            let mut wakers = wakers.lock();
+            wakers.retain(|_, waker| waker.strong_count() > 0);
+            wakers.iter().filter_map(|(handle, waker)| Some((handle.clone(), waker.upgrade()?))).collect()
         };
         if held.is_empty() {
             return Ok(());
@@ -177,9 +190,9 @@ impl Inboxes {
             Err(Unknown { cause: Cause::TooMany { .. }, .. }) => None,
             Err(unknown) => return Err(unknown),
         };
-        for (handle, wake) in held {
+        for (handle, waker) in held {
             if waiting.as_ref().is_none_or(|waiting| waiting.contains(&handle)) {
-                wake.tell(None);
+                waker.wake(None);
             }
         }
         Ok(())
@@ -191,7 +204,7 @@ impl Inboxes {
 /// # Errors
 /// An empty or too long handle or id, before anything is sent. Unknown: call it again.
 pub async fn replay(fleet_store: &FleetStore, seat: &str, id: &str) -> Result<bool, Error> {
-    let is_there = failover::by_quorum(fleet_store.inbox().replay(seat, id)).await?;
+    let was_dead_letter = failover::by_quorum(fleet_store.inbox().replay(seat, id)).await?;
     announce(fleet_store, &subject(seat), None).await;
-    Ok(is_there)
+    Ok(was_dead_letter)
 }

@@ -16,18 +16,22 @@ use crate::seats::Seat;
 use crate::turn::AttemptStop;
 
 /// The longest wait between two looks at the wall clock, which an operator may set.
-const CLOCK_CHECK: Duration = Duration::from_secs(60);
-/// Seats whose budget window ends at the same midnight begin at different times within this one.
-const SPREAD: Duration = Duration::from_secs(30);
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The budget windows of many seats end at the same midnight. Their next attempts are spread over this time.
+const BUDGET_RESTART_SPREAD: Duration = Duration::from_secs(30);
+
+/// The dashboard recognises this wait by its words. `dashboards/tests/attention.test.js` reads them from this line.
+const LATER_HOLDER: (Reason, &str) = (Reason::Seat, "a holder with a higher fencing token wrote the seat's records");
 
 /// Signals each company that the node applies.
 pub(super) type CompanyChanges = watch::Receiver<Option<Arc<Applied>>>;
 
-/// When a lane goes on.
+/// When a lane makes its next attempt.
 pub(super) enum NextAttempt {
-    /// At once.
+    /// At once, after another read of the inbox.
     Read,
-    /// With its next delivery: it has worked all that it was given.
+    /// When its next delivery arrives.
     Idle,
     /// After a wait that grows, or when the node applies another company.
     Retry,
@@ -39,30 +43,53 @@ pub(super) enum NextAttempt {
     Budget(Box<Refused>),
 }
 
-impl WorkedSeat<'_> {
-    /// Whether other deliveries may run although these have stopped. A smaller request may get its reservation.
-    pub(super) fn holds_only_its_lane(&self, stop: &AttemptStop) -> bool {
-        matches!(stop, AttemptStop::Aside(..) | AttemptStop::Failed { .. })
-            || matches!(stop, AttemptStop::NoBudget(_)) && self.reserves()
+/// The wait between two attempts.
+pub(super) struct PlannedWait {
+    pub(super) next: NextAttempt,
+    /// `None` if there is nothing to show to an operator.
+    pub(super) cause: Option<WaitCause>,
+}
+
+/// Why deliveries wait, as the seat's status shows it.
+pub(super) struct WaitCause {
+    pub(super) reason: Reason,
+    pub(super) detail: String,
+}
+
+impl PlannedWait {
+    pub(super) fn without_cause(next: NextAttempt) -> PlannedWait {
+        PlannedWait { next, cause: None }
     }
 
-    /// Until when deliveries wait, and why. `charged_wait` follows a charged failure.
-    pub(super) fn wait_after(
-        &self,
-        stop: AttemptStop,
-        charged_wait: Option<Duration>,
-    ) -> (NextAttempt, Option<(Reason, String)>) {
+    fn because(next: NextAttempt, reason: Reason, detail: String) -> PlannedWait {
+        PlannedWait { next, cause: Some(WaitCause { reason, detail }) }
+    }
+}
+
+impl WorkedSeat<'_> {
+    /// Whether the seat's other lanes may run while this one waits.
+    pub(super) fn blocks_only_its_lane(&self, stop: &AttemptStop) -> bool {
+        match stop {
+            AttemptStop::Aside(..) | AttemptStop::Failed { .. } => true,
+            // A smaller request may still get its reservation.
+            AttemptStop::NoBudget(_) => self.reserves(),
+            AttemptStop::Waits(..) | AttemptStop::Refused(_) | AttemptStop::Overtaken | AttemptStop::Fenced => false,
+        }
+    }
+
+    /// Decides until when the deliveries wait, and logs why. `charged_wait` applies after a charged failure.
+    pub(super) fn plan_wait(&self, stop: AttemptStop, charged_wait: Option<Duration>) -> PlannedWait {
         let seat = self.seat.handle();
-        let (next, reason, why) = match stop {
+        match stop {
             AttemptStop::Waits(Reason::Store, error) => {
                 tracing::warn!(seat, error, "inbox_unavailable");
-                (NextAttempt::Retry, Reason::Store, error)
+                PlannedWait::because(NextAttempt::Retry, Reason::Store, error)
             }
             AttemptStop::Waits(reason, why) | AttemptStop::Aside(reason, why, None) => {
                 tracing::debug!(seat, why, "delivery_deferred");
-                (NextAttempt::Retry, reason, why)
+                PlannedWait::because(NextAttempt::Retry, reason, why)
             }
-            AttemptStop::Aside(reason, why, Some(wait)) => (NextAttempt::Window(wait), reason, why),
+            AttemptStop::Aside(reason, why, Some(wait)) => PlannedWait::because(NextAttempt::Window(wait), reason, why),
             AttemptStop::NoBudget(refused) => {
                 let scope = &refused.scope;
                 let window = &refused.refusal.window;
@@ -70,46 +97,51 @@ impl WorkedSeat<'_> {
                 let whose = if matches!(scope, BudgetScope::Org) { "company" } else { "seat" };
                 let left = if self.reserves() { ", or has less left than this request reserves" } else { "" };
                 let why = format!("the {whose}'s budget is spent until {:.0}{left}", window.end);
-                (NextAttempt::Budget(refused), Reason::Budget, why)
+                PlannedWait::because(NextAttempt::Budget(refused), Reason::Budget, why)
             }
-            AttemptStop::Failed { error, is_charged } => (
-                charged_wait.filter(|_| is_charged).map_or(NextAttempt::Retry, NextAttempt::After),
-                Reason::Failure,
-                error,
-            ),
-            AttemptStop::Refused(_) | AttemptStop::Overtaken => return (NextAttempt::Read, None),
+            AttemptStop::Failed { error, is_charged } => {
+                let next = match charged_wait {
+                    Some(wait) if is_charged => NextAttempt::After(wait),
+                    Some(_) | None => NextAttempt::Retry,
+                };
+                PlannedWait::because(next, Reason::Failure, error)
+            }
+            // No wait changes a refusal. The next attempt separates the deliveries, or makes dead letters of them.
+            AttemptStop::Refused(_) | AttemptStop::Overtaken => PlannedWait::without_cause(NextAttempt::Read),
+            AttemptStop::Fenced if self.seat.is_fenced() => PlannedWait::without_cause(NextAttempt::Retry),
             // The seat's end follows, unless the fleet's fencing tokens went back.
-            AttemptStop::Fenced if self.seat.is_fenced() => return (NextAttempt::Retry, None),
-            AttemptStop::Fenced => (
-                NextAttempt::Retry,
-                Reason::Seat,
-                "a holder with a higher fencing token wrote the seat's records".to_owned(),
-            ),
-        };
-        (next, Some((reason, why)))
+            AttemptStop::Fenced => {
+                let (reason, why) = LATER_HOLDER;
+                PlannedWait::because(NextAttempt::Retry, reason, why.to_owned())
+            }
+        }
     }
 
     /// Waits for `next`, or until the node gives the seat up.
-    pub(super) async fn rest(&self, next: &NextAttempt, retry: &mut Backoff, companies: &mut CompanyChanges) {
+    pub(super) async fn wait_for(&self, next: &NextAttempt, backoff: &mut Backoff, companies: &mut CompanyChanges) {
         let env = &self.shared.env;
         // A closed valve says nothing about the cause of a retry.
         if !matches!(next, NextAttempt::Retry | NextAttempt::Window(_)) {
-            *retry = Backoff::default();
+            *backoff = Backoff::default();
         }
         let pause = async {
             match next {
                 NextAttempt::Read | NextAttempt::Idle => {}
                 NextAttempt::After(wait) => env.sleep(*wait).await,
-                NextAttempt::Retry => drop(unless(companies.changed(), retry.wait(env)).await),
-                NextAttempt::Window(wait) => drop(unless(companies.changed(), env.sleep(*wait)).await),
-                NextAttempt::Budget(refused) => Box::pin(self.budget(refused, companies)).await,
+                NextAttempt::Retry => {
+                    unless(companies.changed(), backoff.wait(env)).await;
+                }
+                NextAttempt::Window(wait) => {
+                    unless(companies.changed(), env.sleep(*wait)).await;
+                }
+                NextAttempt::Budget(refused) => Box::pin(self.wait_for_budget(refused, companies)).await,
             }
         };
-        unless(ended(self.seat), pause).await;
+        unless(seat_ended(self.seat), pause).await;
     }
 
     /// Waits until a budget may have room again.
-    async fn budget(&self, Refused { scope, refusal }: &Refused, companies: &mut CompanyChanges) {
+    async fn wait_for_budget(&self, Refused { scope, refusal }: &Refused, companies: &mut CompanyChanges) {
         let InboxesInner { env, fleet_store, runtime, .. } = self.shared;
         let has_room = |applied: &Option<Arc<Applied>>| {
             let Some(applied) = applied else { return false };
@@ -119,34 +151,35 @@ impl WorkedSeat<'_> {
                 BudgetScope::Seat(handle) => company.roles.get(&**handle).map(|role| role.budget),
             };
             let ceiling = ceilings.and_then(|ceilings| ceilings.of(refusal.window.label.period()));
-            let has_moved = company.time_zone.window(refusal.window.label) != refusal.window;
-            has_moved || ceiling.is_none_or(|ceiling| ceiling.get() > refusal.used)
+            let has_window_moved = company.time_zone.window(refusal.window.label) != refusal.window;
+            has_window_moved || ceiling.is_none_or(|ceiling| ceiling.get() > refusal.used)
         };
-        let ends = async {
+        let window_ends = async {
             loop {
                 let left = fleet_store.time(env).duration_until(refusal.window.end);
                 match Duration::try_from(left) {
-                    Ok(left) if !left.is_zero() => env.sleep(left.min(CLOCK_CHECK)).await,
+                    Ok(left) if !left.is_zero() => env.sleep(left.min(CLOCK_CHECK_INTERVAL)).await,
                     Ok(_) | Err(_) => break,
                 }
             }
-            env.sleep(env.jitter(SPREAD)).await;
+            env.sleep(env.jitter(BUDGET_RESTART_SPREAD)).await;
         };
         let mut company = runtime.watch();
         tokio::select! {
-            () = ends => {}
+            () = window_ends => {}
             // Any new company may make the reservation smaller.
             _changed = companies.changed(), if self.reserves() => {}
             _raised = company.wait_for(has_room) => {}
         }
     }
 
+    /// Whether the seat reserves the tokens of each request before it sends it.
     fn reserves(&self) -> bool {
         self.shared.runtime.current().is_some_and(|applied| applied.company.reserves(Some(self.seat.handle())))
     }
 }
 
 /// Waits until the node gives the seat up.
-pub(super) async fn ended(seat: &Seat) {
+pub(super) async fn seat_ended(seat: &Seat) {
     drop(seat.watch().wait_for(|state| state.end.is_some()).await);
 }

@@ -14,7 +14,9 @@ pub(super) fn is_signed(key: &[u8], parts: &[&[u8]], signature: &str) -> bool {
 /// The HMAC-SHA256 of the parts in a row.
 pub fn mac(key: &[u8], parts: &[&[u8]]) -> [u8; 32] {
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key has any length");
-    parts.iter().for_each(|part| mac.update(part));
+    for part in parts {
+        mac.update(part);
+    }
     mac.finalize().into_bytes().into()
 }
 
@@ -26,7 +28,11 @@ pub fn hex(bytes: &[u8]) -> String {
 pub(super) fn from_hex(digits: &str) -> Option<Vec<u8>> {
     let digit = |digit: u8| char::from(digit).to_digit(16).and_then(|value| u8::try_from(value).ok());
     let byte = |&[high, low]: &[u8; 2]| Some(digit(high)? << 4 | digit(low)?);
-    (digits.len() == 64).then(|| digits.as_bytes().as_chunks().0.iter().map(byte).collect())?
+    if digits.len() != 64 {
+        return None;
+    }
+    let (pairs, _) = digits.as_bytes().as_chunks();
+    pairs.iter().map(byte).collect()
 }
 
 /// The signature that a sender sends.

@@ -24,10 +24,10 @@ pub(super) type ValveClock = Box<dyn Fn() -> Timestamp + Send + Sync>;
 /// What the holder of a seat knows beside the fleet's count.
 pub(super) struct SeatValve<'a> {
     clock: &'a ValveClock,
-    /// The last turns of the earlier holder may have reached into this window.
-    taken_in: Timestamp,
-    carried: Mutex<RunningAttempts>,
-    shown: Mutex<Option<Task<()>>>,
+    /// The window in which this node took the seat. The last turns of the earlier holder may reach into it.
+    first_window: Timestamp,
+    attempts: Mutex<RunningAttempts>,
+    clear_wait_task: Mutex<Option<Task<()>>>,
 }
 
 /// An attempt that outlasts the window of its permit counts in the later ones too.
@@ -35,8 +35,21 @@ pub(super) struct SeatValve<'a> {
 struct RunningAttempts {
     /// The window of each permit that is in use, or asked for.
     running: Vec<Timestamp>,
-    /// The last window in which such attempts ended, and their number.
-    ended: (Timestamp, usize),
+    /// The last window in which an attempt of an earlier window ended, and how many did.
+    ended_in: Timestamp,
+    ended_count: usize,
+}
+
+impl RunningAttempts {
+    /// How many attempts of other windows run in this one, or have ended in it.
+    fn carried_into(&self, window: Timestamp) -> usize {
+        let still_running = self.running.iter().filter(|began_in| **began_in != window).count();
+        still_running + self.ended_during(window)
+    }
+
+    fn ended_during(&self, window: Timestamp) -> usize {
+        if self.ended_in == window { self.ended_count } else { 0 }
+    }
 }
 
 /// The valve's answer.
@@ -47,7 +60,7 @@ pub(super) enum RateDecision<'v> {
     Closed(Duration),
 }
 
-/// Drop it when the attempt is over.
+/// Counts an attempt in each window that it reaches. Drop it when the attempt is over.
 pub(super) struct RatePermit<'v> {
     valve: &'v SeatValve<'v>,
     window: Timestamp,
@@ -57,31 +70,36 @@ pub(super) struct RatePermit<'v> {
 impl<'a> SeatValve<'a> {
     /// The valve of a seat that the node takes now.
     pub(super) fn new(clock: &'a ValveClock) -> SeatValve<'a> {
-        SeatValve { clock, taken_in: window(clock()), carried: Mutex::default(), shown: Mutex::default() }
+        SeatValve {
+            clock,
+            first_window: window(clock()),
+            attempts: Mutex::default(),
+            clear_wait_task: Mutex::default(),
+        }
     }
 
-    /// Counts an attempt of a seat that runs `most` at once. After an error it must not begin, and its permit may be spent.
+    /// Counts an attempt of a seat that runs `concurrency` at once. After an error it must not begin, and its permit may be spent.
     pub(super) async fn pass(
         &self,
         fleet_store: &FleetStore,
         seat: &str,
         cap: u32,
-        most: usize,
+        concurrency: usize,
     ) -> Result<RateDecision<'_>, Error> {
         let start = window((self.clock)());
         let carried = {
-            let RunningAttempts { running, ended } = &mut *self.carried.lock();
-            running.push(start);
-            let own =
-                running.iter().filter(|from| **from != start).count() + if ended.0 == start { ended.1 } else { 0 };
-            if start == self.taken_in { most } else { own }
+            let mut attempts = self.attempts.lock();
+            attempts.running.push(start);
+            // The earlier holder may have run as many turns as the seat allows at once.
+            if start == self.first_window { concurrency } else { attempts.carried_into(start) }
         };
-        let mut passage = RatePermit { valve: self, window: start, is_permitted: false };
+        // It exists before the request, so that an error or a cancellation also removes the entry from `running`.
+        let mut permit = RatePermit { valve: self, window: start, is_permitted: false };
         let limit = cap.saturating_sub(carried as u32);
         Ok(match fleet_store.rate().allow(seat, limit, WINDOW, start).await? {
             Permit::Allowed => {
-                passage.is_permitted = true;
-                RateDecision::Open(passage)
+                permit.is_permitted = true;
+                RateDecision::Open(permit)
             }
             Permit::Refused => {
                 // A clock that was set meanwhile has begun another window.
@@ -92,10 +110,10 @@ impl<'a> SeatValve<'a> {
         })
     }
 
-    /// Says that the seat waits for its cap, until the end of the next window, which begins after `wait`.
+    /// Shows that the seat waits for its cap, until the end of the next window, which begins after `wait`.
     ///
     /// A seat that reaches its cap in every window thus shows one wait, which a sample of presence or of a gauge cannot miss.
-    pub(super) fn show(&self, env: &Env, waits: &Waits, seat: &str, wait: Duration) {
+    pub(super) fn publish_wait(&self, env: &Env, waits: &Waits, seat: &str, wait: Duration) {
         // An earlier reason holds the seat too, and keeps its time.
         if waits.of(seat).is_none() {
             waits.set(
@@ -107,7 +125,7 @@ impl<'a> SeatValve<'a> {
         let env = env.clone();
         let waits = waits.clone();
         let seat = seat.to_owned();
-        *self.shown.lock() = Some(tasks::spawn(async move {
+        *self.clear_wait_task.lock() = Some(tasks::spawn(async move {
             env.sleep(wait + WINDOW).await;
             waits.clear_rate(&seat);
         }));
@@ -117,12 +135,13 @@ impl<'a> SeatValve<'a> {
 impl Drop for RatePermit<'_> {
     fn drop(&mut self) {
         let now = window((self.valve.clock)());
-        let RunningAttempts { running, ended } = &mut *self.valve.carried.lock();
-        if let Some(own) = running.iter().position(|from| *from == self.window) {
-            running.swap_remove(own);
+        let mut attempts = self.valve.attempts.lock();
+        if let Some(index) = attempts.running.iter().position(|began_in| *began_in == self.window) {
+            attempts.running.swap_remove(index);
         }
         if self.is_permitted && self.window != now {
-            *ended = (now, if ended.0 == now { ended.1 + 1 } else { 1 });
+            attempts.ended_count = attempts.ended_during(now) + 1;
+            attempts.ended_in = now;
         }
     }
 }

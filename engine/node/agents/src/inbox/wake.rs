@@ -21,15 +21,24 @@ pub struct InboxWaker {
 pub(super) enum HeardAnnouncements {
     #[default]
     Nothing,
-    /// Each announced a delivery: the lowest and the highest revision, the bytes of all, and the id of an only one.
-    Deliveries { first: u64, last: u64, bytes: u64, only: Option<String> },
-    /// One said only that something has changed.
+    /// Each message announced a delivery.
+    Deliveries {
+        /// The lowest revision.
+        first: u64,
+        /// The highest revision.
+        last: u64,
+        /// The size of all deliveries together.
+        bytes: u64,
+        /// The id, if there was only one announcement.
+        only_id: Option<String>,
+    },
+    /// A message named no delivery, so the reader must read the index.
     Change,
 }
 
 impl InboxWaker {
     /// Wakes the reader, with the announcement of a delivery or without one.
-    pub(super) fn tell(&self, announcement: Option<Announcement>) {
+    pub(super) fn wake(&self, announcement: Option<Announcement>) {
         let mut heard = self.heard.lock();
         *heard = match (&*heard, announcement) {
             (HeardAnnouncements::Change, _) | (_, None) => HeardAnnouncements::Change,
@@ -37,19 +46,19 @@ impl InboxWaker {
                 first: new.revision,
                 last: new.revision,
                 bytes: new.bytes,
-                only: new.id,
+                only_id: new.id,
             },
             (&HeardAnnouncements::Deliveries { first, last, bytes, .. }, Some(new)) => HeardAnnouncements::Deliveries {
                 first: first.min(new.revision),
                 last: last.max(new.revision),
                 bytes: bytes.saturating_add(new.bytes),
-                only: None,
+                only_id: None,
             },
         };
         self.notify.notify_one();
     }
 
-    /// Waits for a message that this has not waited for yet.
+    /// Waits for a wake since the last call, even if a read has taken its message.
     pub async fn notified(&self) {
         self.notify.notified().await;
     }
@@ -71,15 +80,16 @@ impl InboxWaker {
     }
 }
 
-/// Tells `wake` of each announcement. It never ends.
+/// Passes each announcement to `waker`. It never ends.
 ///
 /// A reconnect wakes no reader here, because each seat would send a request. `Inboxes::run` sends one for all of them.
-pub async fn listen(env: &Env, fleet_store: &FleetStore, subject: &str, wake: &InboxWaker) {
-    let heard = |event| match event {
-        TopicEvent::Subscribed => wake.tell(None),
+pub async fn listen(env: &Env, fleet_store: &FleetStore, subject: &str, waker: &InboxWaker) {
+    let on_event = |event| match event {
+        // An announcement before the subscription was missed.
+        TopicEvent::Subscribed => waker.wake(None),
         TopicEvent::Reconnected => {}
-        TopicEvent::Message(_, message) => wake.tell(Announcement::decode(&message.payload)),
+        TopicEvent::Message(_, message) => waker.wake(Announcement::decode(&message.payload)),
     };
-    let not_heard = |unknown| tracing::debug!(subject, %unknown, "inbox_not_heard");
-    Topic(env, fleet_store.broadcast(), subject).hear(heard, not_heard).await;
+    let log_failure = |unknown| tracing::debug!(subject, %unknown, "inbox_not_heard");
+    Topic(env, fleet_store.broadcast(), subject).hear(on_event, log_failure).await;
 }

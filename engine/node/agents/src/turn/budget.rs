@@ -23,13 +23,13 @@ pub(super) use self::headroom::Headroom;
 use super::{AttemptStop, waits};
 
 /// A charge that takes longer is a sign of an outage.
-const SLOW: Duration = Duration::from_secs(1);
+const SLOW_CHARGE_TIME: Duration = Duration::from_secs(1);
 
 /// How long a turn waits for the quick read of its budgets, and how long it relies on that.
-pub(super) const READ_WITHIN: Duration = Duration::from_millis(400);
+pub(super) const QUICK_READ_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// A seat that waits for its budget asks again much sooner. So after this time, the seat has left the node or is idle.
-const DOUBTED_FOR: Duration = Duration::from_secs(600);
+const UNANSWERED_AGE_MAX: Duration = Duration::from_secs(600);
 
 /// The seats whose last request about a budget has no answer, and when that was seen. `None` before the node's first answer.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl UnansweredCharges {
         let mut seats = self.0.lock();
         let seats = seats.get_or_insert_default();
         if has_answer {
-            seats.retain(|doubted, since| doubted != seat && now.since(*since) < DOUBTED_FOR);
+            seats.retain(|other, since| other != seat && now.since(*since) < UNANSWERED_AGE_MAX);
         } else {
             seats.insert(seat.to_owned(), now);
         }
@@ -58,10 +58,10 @@ pub(super) struct TurnBudget<'a> {
     pub(super) company: &'a Company,
     pub(super) seat: &'a str,
     pub(super) caps: Caps,
-    pub(super) doubts: &'a UnansweredCharges,
+    pub(super) unanswered: &'a UnansweredCharges,
     pub(super) headroom: &'a Headroom,
     /// Whether this attempt's first read or last charge showed room under every ceiling.
-    pub(super) left_room: AtomicBool,
+    pub(super) has_room_left: AtomicBool,
     pub(super) reservation: Mutex<Option<Reservation>>,
 }
 
@@ -73,19 +73,22 @@ impl TurnBudget<'_> {
     }
 
     /// Stops the turn before a call that would be refused for certain. The refusal is recorded.
-    pub(super) async fn has_room(&self) -> Result<(), AttemptStop> {
+    pub(super) async fn ensure_room(&self) -> Result<(), AttemptStop> {
         if self.reserves() {
+            // The reservation of each request is the check.
             return Ok(());
         }
         // Without a ceiling, the read only shows that the next charge can be counted.
-        let has_room = self.caps == Caps::default() || self.left_room.load(Ordering::Relaxed);
-        if self.doubts.is_empty() && (has_room || shows_room(self.env, self.fleet_store, self.company, self.seat).await)
+        let has_room = self.caps == Caps::default() || self.has_room_left.load(Ordering::Relaxed);
+        // While a charge of this node has no answer, only the full check below shows that the store counts again.
+        if self.unanswered.is_empty()
+            && (has_room || shows_room(self.env, self.fleet_store, self.company, self.seat).await)
         {
             return Ok(());
         }
         let (windows, now) = self.windows()?;
         let refused = self.fleet_store.budgets().refuse(self.seat, &windows, &self.caps, now).await;
-        self.doubts.note(self.seat, !matches!(refused, Err(Error::Unknown(_))), self.env.now());
+        self.unanswered.note(self.seat, !matches!(refused, Err(Error::Unknown(_))), self.env.now());
         match refused? {
             Some(refused) => Err(AttemptStop::NoBudget(Box::new(refused))),
             None => Ok(()),
@@ -108,19 +111,25 @@ impl TurnBudget<'_> {
         let caps = self.caps;
         let sent = self.env.now();
         let charge = async move { fleet_store.budgets().charge(&seat, tokens, &windows, &caps, now).await };
-        let mut goes_on = GoesOn(Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
-        let mut charge = goes_on.within(self.env, self.fleet_store.allow_for_distance(SLOW, 6)).await;
+        let mut pending =
+            PendingCharge(Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
+        let mut charge = pending.wait(self.env, self.fleet_store.allow_for_distance(SLOW_CHARGE_TIME, 6)).await;
         if charge.is_none() {
-            self.doubts.note(self.seat, false, self.env.now());
-            charge = goes_on.within(self.env, failover::OVER_WITHIN).await;
+            // The other turns of this node must stop spending now, and not only when this charge times out.
+            self.unanswered.note(self.seat, false, self.env.now());
+            charge = pending.wait(self.env, failover::OVER_WITHIN).await;
         }
         let charge = charge.unwrap_or_else(|| Err(Unknown::in_flight("charge", self.seat, Cause::Timeout).into()));
         let round = charge.fails_closed().map_err(|error| waits(Reason::Store, error))?;
-        let left_room = matches!(&round, Round::GoesOn(counters)
+        let has_room_left = matches!(&round, Round::GoesOn(counters)
             if self.caps.org.has_room(&counters.org) && self.caps.seat.has_room(&counters.seat));
-        self.left_room.store(left_room, Ordering::Relaxed);
-        self.headroom.note(if let Round::GoesOn(counters) = &round { Some(counters.org) } else { None }, sent);
-        self.doubts.note(self.seat, !matches!(round, Round::Outage(_)), self.env.now());
+        self.has_room_left.store(has_room_left, Ordering::Relaxed);
+        let company_usage = match &round {
+            Round::GoesOn(counters) => Some(counters.org),
+            Round::OutOfBudget(_) | Round::Outage(_) => None,
+        };
+        self.headroom.note(company_usage, sent);
+        self.unanswered.note(self.seat, !matches!(round, Round::Outage(_)), self.env.now());
         match round {
             Round::GoesOn(_) => Ok(()),
             Round::OutOfBudget(refused) => Err(AttemptStop::NoBudget(Box::new(refused))),
@@ -130,17 +139,18 @@ impl TurnBudget<'_> {
 }
 
 /// A charge without a result yet. The tokens are spent, so it goes on when its turn drops this.
-struct GoesOn<T: 'static>(Option<BoxFuture<'static, T>>);
+struct PendingCharge<T: 'static>(Option<BoxFuture<'static, T>>);
 
-impl<T> GoesOn<T> {
-    async fn within(&mut self, env: &Env, time: Duration) -> Option<T> {
-        let result = env.within(env.now() + time, self.0.as_mut()?).await.ok()?;
+impl<T> PendingCharge<T> {
+    /// The result, or `None` after the timeout. The charge then stays pending.
+    async fn wait(&mut self, env: &Env, timeout: Duration) -> Option<T> {
+        let result = env.within(env.now() + timeout, self.0.as_mut()?).await.ok()?;
         self.0 = None;
         Some(result)
     }
 }
 
-impl<T> Drop for GoesOn<T> {
+impl<T> Drop for PendingCharge<T> {
     fn drop(&mut self) {
         if let Some(charge) = self.0.take() {
             tasks::detach(charge.map(drop));
@@ -159,10 +169,11 @@ pub(crate) async fn shows_room(env: &Env, fleet_store: &FleetStore, company: &Co
         let windows = Windows::at(fleet_store.time(env), &company.time_zone)?;
         fleet_store.budgets().has_room(seat, &windows, &caps).await
     };
-    matches!(env.within(env.now() + fleet_store.allow_for_distance(READ_WITHIN, 2), Box::pin(read)).await, Ok(Ok(true)))
+    let deadline = env.now() + fleet_store.allow_for_distance(QUICK_READ_TIMEOUT, 2);
+    matches!(env.within(deadline, Box::pin(read)).await, Ok(Ok(true)))
 }
 
-/// A request whose answer may not come. The provider may bill it all the same, so dropping this charges an estimate.
+/// A request whose answer may not arrive. The provider may bill it all the same, so dropping this charges an estimate.
 pub(super) struct PossiblyBilled<'a> {
     pub(super) budget: &'a TurnBudget<'a>,
     pub(super) tokens: u64,
@@ -184,7 +195,8 @@ impl Drop for PossiblyBilled<'_> {
         }
         tracing::warn!(seat, tokens, "provider_answer_lost");
         if self.budget.reserves() {
-            return self.budget.settle_later(tokens);
+            self.budget.settle_later(tokens);
+            return;
         }
         let fleet_store = self.budget.fleet_store.clone();
         let windows = Windows::at(fleet_store.time(self.budget.env), &self.budget.company.time_zone);
@@ -210,12 +222,12 @@ mod tests {
 
     #[tokio::test]
     async fn doubt_of_a_seat_that_asks_no_more_ends_with_a_much_later_answer_to_another() {
-        let (doubts, now) = (UnansweredCharges::default(), Env::seeded(1).now());
-        doubts.note("gone", false, now);
+        let (unanswered, now) = (UnansweredCharges::default(), Env::seeded(1).now());
+        unanswered.note("gone", false, now);
         let is_empty_after = |time: Duration| {
-            doubts.note("ada", true, now + time);
-            doubts.is_empty()
+            unanswered.note("ada", true, now + time);
+            unanswered.is_empty()
         };
-        assert_eq!([DOUBTED_FOR / 2, DOUBTED_FOR].map(is_empty_after), [false, true]);
+        assert_eq!([UNANSWERED_AGE_MAX / 2, UNANSWERED_AGE_MAX].map(is_empty_after), [false, true]);
     }
 }

@@ -35,10 +35,10 @@ const ANSWER_BYTES_MAX: usize = 8 << 20;
 const LONG_ERROR_BYTES: usize = 64 << 10;
 
 /// A host that takes no connection is an outage. The longer wait for an answer would count it as a billed request.
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection that breaks this soon, before a status, reached no model. A proxy before a stopped server does that.
-const TURNED_AWAY_WITHIN: Duration = Duration::from_secs(2);
+const TURNED_AWAY_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// Why there is no answer. [`Failure`] explains its flags.
 #[derive(Clone, Debug)]
@@ -87,7 +87,7 @@ impl ProviderClient {
     pub(super) fn new(env: Env, cooling: CoolingKeys, broadcast: Broadcast) -> ProviderClient {
         // A redirect could carry the credential to another host.
         let http =
-            outbound::build(|| outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_WITHIN));
+            outbound::build(|| outbound::provider_client().redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT));
         let http = http.map_err(|error| format!("HTTPS does not work on this node: {error}"));
         ProviderClient { sender: env.random(), env, http, cooling, breakers: Arc::default(), broadcast }
     }
@@ -123,7 +123,7 @@ impl ProviderClient {
     }
 
     /// Sends a request once. `reserved` bounds an answer without a count, because hidden reasoning is billed too.
-    pub(super) async fn once(
+    pub(super) async fn request_answer(
         &self,
         provider: &SeatProvider,
         key: &ProviderKey,
@@ -134,7 +134,11 @@ impl ProviderClient {
         let header = |name: &str| headers.get(name)?.to_str().ok();
         let failure = match chat::read(status.as_u16(), header, &body, request.len(), self.cooling.now()) {
             Ok(mut read) => {
-                read.answer.tokens = read.answer.tokens.max(reserved.filter(|_| read.is_estimated).unwrap_or(0));
+                if read.is_estimated
+                    && let Some(reserved) = reserved
+                {
+                    read.answer.tokens = read.answer.tokens.max(reserved);
+                }
                 if read.is_miscounted {
                     tracing::warn!(provider = provider.name(), tokens = read.answer.tokens, "provider_miscounts");
                 }
@@ -150,10 +154,13 @@ impl ProviderClient {
             Owner::Key if tokens > 0 => Owner::Outage,
             owner => owner,
         };
-        let why = provider.shown(&describe(status, &failure.words));
+        let why = provider.redacted(&describe(status, &failure.words));
         let status = status.as_u16();
-        let none = NoAnswer { owner, why, tokens, status, wait, is_too_long, is_rate_limit };
-        Err(NoAnswer { wait: wait.filter(|_| none.may_pass()), ..none })
+        let mut no_answer = NoAnswer { owner, why, tokens, status, wait, is_too_long, is_rate_limit };
+        if !no_answer.may_pass() {
+            no_answer.wait = None;
+        }
+        Err(no_answer)
     }
 
     pub(super) fn breaker<T>(
@@ -171,8 +178,9 @@ impl ProviderClient {
         key: &ProviderKey,
         request: &Bytes,
     ) -> Result<(StatusCode, HeaderMap, Vec<u8>), NoAnswer> {
-        let none = |owner, why: &str, bytes| NoAnswer::new(owner, provider.shown(why), estimate(bytes));
-        let http = self.http.as_ref().map_err(|why| none(Owner::Configuration, why, 0))?;
+        let no_answer =
+            |owner, why: &str, billed_bytes| NoAnswer::new(owner, provider.redacted(why), estimate(billed_bytes));
+        let http = self.http.as_ref().map_err(|why| no_answer(Owner::Configuration, why, 0))?;
         let mut headers = provider.headers.clone();
         headers.extend(key.header.clone());
         let post = http.post(provider.url.as_str()).headers(headers).body(request.clone());
@@ -189,36 +197,36 @@ impl ProviderClient {
             }
             Ok::<_, reqwest::Error>((reply.status(), std::mem::take(reply.headers_mut()), body))
         };
-        let exchanged = self.env.within(sent_at + provider.answer_within, exchange).await;
-        let is_turned_away = !has_status && self.env.now().since(sent_at) < TURNED_AWAY_WITHIN;
+        let exchanged = self.env.within(sent_at + provider.answer_timeout, exchange).await;
+        let is_turned_away = !has_status && self.env.now().since(sent_at) < TURNED_AWAY_TIME_MAX;
         match exchanged {
-            Err(_) => Err(none(Owner::Outage, "no answer in time", request.len())),
+            Err(_) => Err(no_answer(Owner::Outage, "no answer in time", request.len())),
             Ok(Err(error)) => {
-                let why = cause(&error);
-                Err(match error.is_builder() || why.contains("certificate") {
-                    true => none(Owner::Configuration, &why, 0),
-                    false => {
-                        none(Owner::Outage, &why, if error.is_connect() || is_turned_away { 0 } else { request.len() })
-                    }
-                })
+                let why = root_cause(&error);
+                if error.is_builder() || why.contains("certificate") {
+                    return Err(no_answer(Owner::Configuration, &why, 0));
+                }
+                let billed_bytes = if error.is_connect() || is_turned_away { 0 } else { request.len() };
+                Err(no_answer(Owner::Outage, &why, billed_bytes))
             }
-            Ok(Ok((status, headers, mut body))) => match excess(&body) {
+            Ok(Ok((status, headers, mut body))) => match exceeded_limit(&body) {
                 Some(limit) if status.is_success() => {
                     let why = format!("its answer is too large: the limit is {limit}");
-                    Err(none(Owner::Request, &why, request.len() + body.len()))
+                    Err(no_answer(Owner::Request, &why, request.len() + body.len()))
                 }
-                excess => {
+                Some(_) => {
                     // The status and the first words of such an error say enough.
-                    body.truncate(if excess.is_some() { LONG_ERROR_BYTES } else { usize::MAX });
+                    body.truncate(LONG_ERROR_BYTES);
                     Ok((status, headers, body))
                 }
+                None => Ok((status, headers, body)),
             },
         }
     }
 }
 
 /// The limit that a reply exceeds.
-fn excess(body: &[u8]) -> Option<String> {
+fn exceeded_limit(body: &[u8]) -> Option<String> {
     if body.len() > ANSWER_BYTES_MAX {
         return Some(format!("{} MiB", ANSWER_BYTES_MAX >> 20));
     }
@@ -234,11 +242,11 @@ fn describe(status: StatusCode, words: &str) -> String {
 }
 
 /// The first cause of an error, which has no URL.
-fn cause(error: &reqwest::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
+fn root_cause(error: &reqwest::Error) -> String {
+    let mut root_cause: &dyn std::error::Error = error;
+    while let Some(source) = root_cause.source() {
+        root_cause = source;
     }
     // The outermost error shows the URL.
-    if error.source().is_none() { "the request cannot be sent".to_owned() } else { cause.to_string() }
+    if error.source().is_none() { "the request cannot be sent".to_owned() } else { root_cause.to_string() }
 }

@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 /// How often a node reads what its peers reported. A cooldown lasts for a minute at least.
-const PULL_EVERY: Duration = Duration::from_secs(15);
+const PULL_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The cooling credentials that a node knows. Clones share them.
 #[derive(Clone)]
@@ -54,7 +54,7 @@ impl CoolingKeys {
     /// Follows the other nodes, from now on.
     pub(super) async fn pull(self) {
         // Nodes that start together must not keep reading together.
-        let mut wait = self.env.jitter(PULL_EVERY);
+        let mut wait = self.env.jitter(PULL_INTERVAL);
         loop {
             let now = self.now();
             self.known.lock().retain(|_, until| *until > now);
@@ -66,7 +66,8 @@ impl CoolingKeys {
                     tracing::info!(provider, hint, seconds, "credential_cooled_by_peer");
                 }
             }
-            self.env.sleep(self.fleet_store.bursts().align(std::mem::replace(&mut wait, PULL_EVERY))).await;
+            self.env.sleep(self.fleet_store.bursts().align(wait)).await;
+            wait = PULL_INTERVAL;
         }
     }
 
@@ -103,13 +104,13 @@ mod tests {
         let until = env.wall() + Duration::from_secs(3600);
         one.report(&credential, until, "refused").await;
         assert!(one.has(&credential) && !two.has(&credential));
-        env.sleep(PULL_EVERY).await;
+        env.sleep(PULL_INTERVAL).await;
         assert!(two.has(&credential));
 
         // An earlier end, and a store that does not answer, change nothing.
         assert!(!two.extend(&credential, env.wall() + FLOOR));
         store.choose(|_| Fault::DropRequest);
-        env.sleep(PULL_EVERY).await;
+        env.sleep(PULL_INTERVAL).await;
         assert!(two.has(&credential));
         env.set_forward(Duration::from_secs(3600));
         assert!(!two.has(&credential));

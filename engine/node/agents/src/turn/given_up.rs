@@ -12,8 +12,8 @@ use nodeproto::record::outcome::{CallResult, End, ToolCall};
 use super::{AttemptStop, TurnJournal, TurnsInner, rounds};
 use crate::seats::Seat;
 
-/// The provider has accepted the deliveries and the arguments. A result may be what it refused.
-const LEFT_OUT: &str = "(The text of this result is left out.)";
+/// Replaces each result. The provider has accepted the deliveries and the arguments. A result may be what it refused.
+const RESULT_LEFT_OUT: &str = "(The text of this result is left out.)";
 
 /// A turn whose deliveries become dead letters.
 pub struct GivenUp<'a, 'j> {
@@ -29,22 +29,25 @@ pub(super) async fn remember(shared: &TurnsInner, turn: GivenUp<'_, '_>) -> Resu
     let env = &shared.options.env;
     let fleet_store = &shared.options.fleet_store;
     let outcome = journal.outcome(End::DeadLetter, env.wall());
-    let Some(applied) = shared.options.runtime.current().filter(|_| !outcome.calls.is_empty()) else { return Ok(()) };
+    if outcome.calls.is_empty() {
+        return Ok(());
+    }
+    let Some(applied) = shared.options.runtime.current() else { return Ok(()) };
     let company = &applied.company;
-    let mut past = shared.histories.take(env, fleet_store, seat, conversation).await?;
+    let mut history = shared.histories.take(env, fleet_store, seat, conversation).await?;
     let mut calls = Vec::new();
     if company.roles.get(seat.handle()).is_some_and(|role| rounds::keeps_calls(role, conversation)) {
-        calls = rounds::calls(journal.entries());
+        calls = rounds::past_calls(journal.entries());
         for call in &mut calls {
-            LEFT_OUT.clone_into(&mut call.text);
+            RESULT_LEFT_OUT.clone_into(&mut call.text);
         }
     } else {
-        past.record.calls.clear();
+        history.record.calls.clear();
     }
-    let asked = rounds::heard(deliveries, company, journal.entries());
-    let exchange = Exchange { at: outcome.at, asked, replied: note(&outcome.calls) };
+    let asked = rounds::asked_text(deliveries, company, journal.entries());
+    let exchange = Exchange { at: outcome.at, asked, replied: note_instead_of_reply(&outcome.calls) };
     let turn = History::turn_of(deliveries);
-    match shared.histories.append(env, fleet_store, seat, past, (turn.as_deref(), &exchange, &calls)).await {
+    match shared.histories.append(env, fleet_store, seat, history, (turn.as_deref(), &exchange, &calls)).await {
         Ok(true) => {}
         Ok(false) => return Err(AttemptStop::Fenced),
         Err(Error::BadArgument(error)) => tracing::warn!(seat = seat.handle(), %error, "seat_history_not_written"),
@@ -57,8 +60,7 @@ pub(super) async fn remember(shared: &TurnsInner, turn: GivenUp<'_, '_>) -> Resu
     Ok(())
 }
 
-/// What stands in the place of the reply.
-fn note(calls: &[ToolCall]) -> String {
+fn note_instead_of_reply(calls: &[ToolCall]) -> String {
     let described = calls.iter().map(|call| match call.result {
         CallResult::Ok => format!("{} (it worked)", call.tool),
         CallResult::Error => format!("{} (it failed)", call.tool),

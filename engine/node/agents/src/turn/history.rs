@@ -17,10 +17,10 @@ use super::{AttemptStop, Reason, waits};
 use crate::seats::Seat;
 
 /// How many bytes of histories a node keeps. At the limit it forgets them all.
-const KEPT_BYTES_MAX: usize = 16 << 20;
+const CACHE_BYTES_MAX: usize = 16 << 20;
 
 /// How long a kept history is used: far shorter than the age of its record.
-const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+const CACHE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// Reads the history of a seat. A seat without a turn has an empty one.
 pub(super) async fn read(
@@ -41,7 +41,8 @@ async fn read_as_holder(
     let row = read(fleet_store, seat, conversation).await?;
     if row.record.token > seat.token() {
         let lease = fleet_store.holder(&format!("seat:{}", seat.handle())).await;
-        if lease.map_err(|error| waits(Reason::Store, error))?.is_none_or(|lease| lease.epoch != seat.token()) {
+        let lease = lease.map_err(|error| waits(Reason::Store, error))?;
+        if lease.is_none_or(|lease| lease.epoch != seat.token()) {
             return Err(AttemptStop::Fenced);
         }
     }
@@ -50,12 +51,17 @@ async fn read_as_holder(
 
 /// The shared histories that this node wrote last. A seat's holder is their only writer, so its next turn needs no read.
 #[derive(Default)]
-pub(super) struct HistoryCache(Mutex<CachedHistory>);
+pub(super) struct HistoryCache(Mutex<CachedHistories>);
 
 #[derive(Default)]
-struct CachedHistory {
-    by_seat: HashMap<String, (Instant, Row<History>)>,
+struct CachedHistories {
+    by_seat: HashMap<String, CachedHistory>,
     bytes: usize,
+}
+
+struct CachedHistory {
+    written_at: Instant,
+    row: Row<History>,
 }
 
 impl HistoryCache {
@@ -67,9 +73,14 @@ impl HistoryCache {
         seat: &Seat,
         conversation: Option<&ConversationKey>,
     ) -> Result<Row<History>, AttemptStop> {
-        let kept = if conversation.is_none() { self.0.lock().remove(seat.handle()) } else { None };
-        match kept {
-            Some((at, row)) if row.record.token == seat.token() && env.now().since(at) < KEPT_FOR => Ok(row),
+        let cached = if conversation.is_none() { self.0.lock().remove(seat.handle()) } else { None };
+        match cached {
+            // With another token, the seat has been on another node since.
+            Some(CachedHistory { written_at, row })
+                if row.record.token == seat.token() && env.now().since(written_at) < CACHE_AGE_MAX =>
+            {
+                Ok(row)
+            }
             Some(_) | None => read_as_holder(fleet_store, seat, conversation).await,
         }
     }
@@ -85,7 +96,8 @@ impl HistoryCache {
     ) -> Result<bool, Error> {
         loop {
             let mut next = read.record;
-            if !next.add(turn, exchange.clone(), calls) {
+            let has_changed = next.add(turn, exchange.clone(), calls);
+            if !has_changed {
                 return Ok(true);
             }
             next.token = seat.token();
@@ -105,18 +117,20 @@ impl HistoryCache {
     }
 }
 
-impl CachedHistory {
-    fn remove(&mut self, seat: &str) -> Option<(Instant, Row<History>)> {
-        self.by_seat.remove(seat).inspect(|(_, row)| self.bytes -= bytes(&row.record))
+impl CachedHistories {
+    fn remove(&mut self, seat: &str) -> Option<CachedHistory> {
+        let cached = self.by_seat.remove(seat)?;
+        self.bytes -= bytes(&cached.row.record);
+        Some(cached)
     }
 
     fn keep(&mut self, now: Instant, row: Row<History>) {
         self.remove(&row.record.handle);
-        if self.bytes >= KEPT_BYTES_MAX {
-            *self = CachedHistory::default();
+        if self.bytes >= CACHE_BYTES_MAX {
+            *self = CachedHistories::default();
         }
         self.bytes += bytes(&row.record);
-        self.by_seat.insert(row.record.handle.clone(), (now, row));
+        self.by_seat.insert(row.record.handle.clone(), CachedHistory { written_at: now, row });
     }
 }
 
@@ -190,7 +204,7 @@ mod tests {
 
     #[tokio::test]
     async fn kept_histories_stay_near_their_limit() {
-        let (mut kept, now) = (CachedHistory::default(), Env::seeded(1).now());
+        let (mut cached, now) = (CachedHistories::default(), Env::seeded(1).now());
         for seat in 0..40 {
             let mut record = History::new(&seat.to_string(), None);
             record.exchanges.push(Exchange {
@@ -198,8 +212,8 @@ mod tests {
                 asked: "a".repeat(1 << 20),
                 replied: String::new(),
             });
-            kept.keep(now, Row { record, revision: 1 });
-            assert!(kept.by_seat.len() <= 16 && kept.by_seat.contains_key(&seat.to_string()));
+            cached.keep(now, Row { record, revision: 1 });
+            assert!(cached.by_seat.len() <= 16 && cached.by_seat.contains_key(&seat.to_string()));
         }
     }
 }

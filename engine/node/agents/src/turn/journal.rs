@@ -1,6 +1,9 @@
 //! The journal of one turn, as its holder reads and writes it. `docs/internals/delivery.md` has the protocol.
 //!
-//! Uses the slot `inbox`. Tests: `turn/tests/journal.rs` and `inbox/tests/journal.rs`.
+//! A turn gets a journal before its first tool call, so that a later attempt resumes it and repeats no call. The seat's
+//! *head* lists the open turns. Each answer of the model and each result of a tool is an *entry*.
+//!
+//! Uses the slot `inbox`. Tests: `turn/tests/journal.rs` and `turn/tests/fences.rs`.
 
 mod head;
 
@@ -23,8 +26,20 @@ pub(crate) use self::head::SharedHead;
 use super::AttemptStop;
 use crate::seats::Seat;
 
-/// The turn of a delivery's dead letter, and its record in the inbox.
-type DeadLetterTurn = (Option<Turn>, Option<Row<Waiting>>);
+/// What the store has of one delivery.
+struct DeliveryRecords {
+    /// The turn that its dead letter keeps for a replay.
+    dead_letter_turn: Option<Turn>,
+    waiting: Option<Row<Waiting>>,
+}
+
+impl DeliveryRecords {
+    /// Whether a replay of this delivery needs the entries of this turn.
+    fn needs_turn(&self, turn_id: &str) -> bool {
+        let replayed_turn = self.waiting.as_ref().and_then(|waiting| waiting.record.turn.as_ref());
+        self.dead_letter_turn.iter().chain(replayed_turn).any(|turn| turn.id == turn_id)
+    }
+}
 
 /// The journal of a conversation, during one attempt.
 pub struct TurnJournal<'a> {
@@ -33,12 +48,12 @@ pub struct TurnJournal<'a> {
     waits: &'a Waits,
     seat: &'a Seat,
     head: &'a SharedHead,
-    /// How often the holder had read the head before it read the deliveries.
-    reads: u64,
+    /// The generation of the head when the holder read the deliveries.
+    head_generation: u64,
     turn: Option<Turn>,
     entries: Vec<Entry>,
     /// The delivery that [`TurnJournal::open`] removed, because it repeats a dead letter.
-    pub removed: Option<Waiting>,
+    pub removed_repeat: Option<Waiting>,
 }
 
 impl<'a> TurnJournal<'a> {
@@ -49,13 +64,23 @@ impl<'a> TurnJournal<'a> {
         seat: &'a Seat,
         head: &'a SharedHead,
     ) -> TurnJournal<'a> {
-        let reads = head.known.lock().reads;
-        TurnJournal { env, fleet_store, waits, seat, head, reads, turn: None, entries: Vec::new(), removed: None }
+        let head_generation = head.known.lock().generation;
+        TurnJournal {
+            env,
+            fleet_store,
+            waits,
+            seat,
+            head,
+            head_generation,
+            turn: None,
+            entries: Vec::new(),
+            removed_repeat: None,
+        }
     }
 
     /// The journal of another conversation from the same read of the inbox.
     pub fn sibling(&self) -> TurnJournal<'a> {
-        TurnJournal { turn: None, entries: Vec::new(), removed: None, ..*self }
+        TurnJournal { turn: None, entries: Vec::new(), removed_repeat: None, ..*self }
     }
 
     /// The turn that has not ended.
@@ -66,18 +91,23 @@ impl<'a> TurnJournal<'a> {
     /// Takes the open turn that has one of these deliveries, if the head was read.
     pub fn find<'d>(&mut self, deliveries: impl IntoIterator<Item = &'d Delivery>) {
         let known = self.head.known.lock();
-        let head = known.head.as_ref().filter(|_| known.reads == self.reads);
+        let head = known.head.as_ref().filter(|_| known.generation == self.head_generation);
         let turn = deliveries.into_iter().find_map(|delivery| head?.record.turn_with(&delivery.id)).cloned();
         drop(known);
         self.attach(turn);
     }
 
+    /// Makes `turn` this journal's own, so that it does not count as [unattended](TurnJournal::unattended).
     fn attach(&mut self, turn: Option<Turn>) {
         let attached = &mut self.head.known.lock().attached;
-        if let Some(own) = self.turn().and_then(|turn| attached.iter().position(|id| *id == turn.id)) {
-            attached.swap_remove(own);
+        if let Some(earlier) = self.turn()
+            && let Some(index) = attached.iter().position(|id| *id == earlier.id)
+        {
+            attached.swap_remove(index);
         }
-        attached.extend(turn.as_ref().map(|turn| turn.id.clone()));
+        if let Some(turn) = &turn {
+            attached.push(turn.id.clone());
+        }
         self.turn = turn;
     }
 
@@ -98,28 +128,30 @@ impl<'a> TurnJournal<'a> {
     }
 
     /// Whether the holder knew the head before it read the deliveries.
-    pub fn is_read(&self) -> bool {
+    pub fn knows_head(&self) -> bool {
         let known = self.head.known.lock();
-        known.head.is_some() && known.reads == self.reads
+        known.head.is_some() && known.generation == self.head_generation
     }
 
     /// Stops a holder that has seen the token of a later one.
-    pub fn is_held(&self) -> Result<(), AttemptStop> {
+    pub fn ensure_held(&self) -> Result<(), AttemptStop> {
         let is_lost = self.head.known.lock().head.as_ref().is_some_and(|head| head.record.token > self.seat.token());
         if is_lost { Err(AttemptStop::Fenced) } else { Ok(()) }
     }
 
-    /// Goes on with a turn: reads its entries, and writes this holder's token.
+    /// Resumes a turn: reads its entries, and writes this holder's token, so that later writes of an earlier holder conflict.
     pub async fn resume(&mut self, mut turn: Turn) -> Result<(), AttemptStop> {
         self.entries = self.fleet_store.inbox().entries(self.seat.handle(), &turn.id).await?;
-        if !self.is_read() {
+        if !self.knows_head() {
             return Err(AttemptStop::Overtaken);
         }
-        if !self.head.known.lock().inherited.remove(&turn.id) && self.turn() == Some(&turn) {
+        let is_inherited = self.head.known.lock().inherited.remove(&turn.id);
+        if !is_inherited && self.turn() == Some(&turn) {
+            // This holder wrote the turn last, so the head already has its token.
             return Ok(());
         }
         turn.take_over(&self.entries);
-        self.store(turn).await
+        self.store_turn(turn).await
     }
 
     /// The open turns without a running attempt.
@@ -131,7 +163,7 @@ impl<'a> TurnJournal<'a> {
     /// Ends each of these turns whose deliveries have all left the inbox: its node died then, or an operator dropped them.
     pub(crate) async fn close_abandoned(&self, turns: Vec<Turn>) -> Result<(), AttemptStop> {
         for turn in turns {
-            if self.letters_of(&turn).await?.is_empty() && self.unattended().contains(&turn) {
+            if self.waiting_deliveries(&turn).await?.is_empty() && self.unattended().contains(&turn) {
                 let mut abandoned = self.sibling();
                 abandoned.attach(Some(turn));
                 abandoned.close(0).await?;
@@ -141,24 +173,22 @@ impl<'a> TurnJournal<'a> {
     }
 
     /// The deliveries of a turn that still wait.
-    pub(crate) async fn letters_of(&self, turn: &Turn) -> Result<Vec<Row<Waiting>>, Error> {
+    pub(crate) async fn waiting_deliveries(&self, turn: &Turn) -> Result<Vec<Row<Waiting>>, Error> {
         let fleet_store = self.fleet_store;
         let seat = self.seat.handle();
-        let read = turn
-            .deliveries
-            .iter()
-            .map(|id| confirm_absence(move || async move { fleet_store.inbox().delivery(seat, id).await }));
-        Ok(try_join_all(read).await?.into_iter().flatten().collect())
+        let requests = turn.deliveries.iter().map(|id| confirm_absence(move || fleet_store.inbox().delivery(seat, id)));
+        Ok(try_join_all(requests).await?.into_iter().flatten().collect())
     }
 
-    /// Opens the journal before a turn's first call.
+    /// Opens the journal before a turn's first call. It is the last check that no other attempt has run these deliveries.
     pub(super) async fn open(&mut self, deliveries: &[Delivery]) -> Result<(), AttemptStop> {
         let turn = Turn::of(self.env.random(), self.seat.handle(), deliveries);
-        let was_read = self.is_read();
-        if !was_read {
-            self.read().await?;
+        let knew_head = self.knows_head();
+        if !knew_head {
+            self.read_head().await?;
             self.find(deliveries);
             if self.turn.is_some() {
+                // An earlier holder has opened a journal for them.
                 return Err(AttemptStop::Overtaken);
             }
             self.close_abandoned(self.unattended()).await?;
@@ -166,53 +196,61 @@ impl<'a> TurnJournal<'a> {
         let seat = self.seat.handle();
         let ids = Vec::from_iter(turn.deliveries.iter().map(String::as_str));
         // The read before the turn may have failed open, or a deposed leader may have answered it.
-        let worked = || async { self.fleet_store.ledger().worked_by_quorum(seat, &ids).await };
-        let (worked, places) = self.until_answered(|| try_join(worked(), self.places(&turn.deliveries))).await?;
-        for (id, (dead, waiting)) in ids.iter().zip(places) {
+        let read_ledger = || async { self.fleet_store.ledger().worked_by_quorum(seat, &ids).await };
+        let (worked, records) =
+            self.until_answered(|| try_join(read_ledger(), self.read_records(&turn.deliveries))).await?;
+        for (id, DeliveryRecords { dead_letter_turn, waiting }) in ids.iter().zip(records) {
             // A drop does not stop a running turn.
             let is_repeat = worked
                 .records()
                 .get(*id)
                 .is_some_and(|record| waiting.is_some() || record.detail != End::Dropped.name());
+            if is_repeat {
+                return Err(AttemptStop::Overtaken);
+            }
             match waiting {
-                _ if is_repeat => return Err(AttemptStop::Overtaken),
                 // An earlier holder has worked the inbox since this one read it.
-                None if !was_read => return Err(AttemptStop::Overtaken),
+                None if !knew_head => return Err(AttemptStop::Overtaken),
+                // An operator has replayed it meanwhile, with the journal of its earlier turn.
                 Some(replayed) if replayed.record.turn.is_some() => return Err(AttemptStop::Overtaken),
                 // A sender repeated a dead letter whose tools ran. Only its replay goes on with it.
-                Some(repeated) if dead.is_some() => {
+                Some(repeated) if dead_letter_turn.is_some() => {
                     self.fleet_store.inbox().remove(&repeated).await?;
-                    self.removed = Some(repeated.record);
+                    self.removed_repeat = Some(repeated.record);
                     return Err(AttemptStop::Overtaken);
                 }
                 None | Some(_) => {}
             }
         }
-        self.store(turn).await
+        self.store_turn(turn).await
     }
 
     /// Marks the next call as begun. The call may start once this returns.
     pub(super) async fn begin_call(&mut self) -> Result<(), AttemptStop> {
         let mut turn = self.turn().ok_or(AttemptStop::Overtaken)?.clone();
         turn.begun = turn.begun.max(Some(self.entries.len() as u64));
-        self.store(turn).await
+        self.store_turn(turn).await
     }
 
-    /// Adds an entry. One that an earlier holder stored at its position comes first. Without a journal it stores nothing.
+    /// Adds an entry. If an earlier holder stored one at its position, that one counts instead.
+    ///
+    /// Until the journal is opened, entries stay in memory.
     pub(super) async fn add(&mut self, mut entry: Entry) -> Result<(), AttemptStop> {
         if let Some(Turn { id, .. }) = self.turn() {
             let seat = self.seat.handle();
             let position = self.entries.len();
             loop {
-                let add = || async { self.fleet_store.inbox().add_entry(seat, id, position, &entry).await };
+                let add = || self.fleet_store.inbox().add_entry(seat, id, position, &entry);
                 match self.until_answered(add).await {
                     Ok(earlier) => {
                         entry = earlier.unwrap_or(entry);
                         break;
                     }
-                    Err(_) if entry.shorten() => {}
+                    // `until_answered` returns no unknown, so the store has refused the entry's size.
                     Err(error) => {
-                        return Err(AttemptStop::Refused(format!("the model's answer is too large: {error}")));
+                        if !entry.shorten() {
+                            return Err(AttemptStop::Refused(format!("the model's answer is too large: {error}")));
+                        }
                     }
                 }
             }
@@ -222,20 +260,18 @@ impl<'a> TurnJournal<'a> {
         Ok(())
     }
 
-    /// Ends the journal, after its deliveries have left the inbox. This holder has stored the outcomes of `concluded`.
+    /// Ends the journal, after its deliveries have left the inbox. This holder has stored `concluded` of their outcomes.
     pub async fn close(&mut self, concluded: usize) -> Result<(), AttemptStop> {
         let Some(Turn { id, deliveries, .. }) = self.turn().cloned() else { return Ok(()) };
         if concluded < deliveries.len() {
             // An interrupted attempt may have made dead letters of the others.
-            let needs = |(dead, waiting): &DeadLetterTurn| {
-                dead.iter().chain(waiting.iter().flat_map(|waiting| &waiting.record.turn)).any(|turn| turn.id == id)
-            };
-            if self.places(&deliveries).await?.iter().any(needs) {
+            if self.read_records(&deliveries).await?.iter().any(|records| records.needs_turn(&id)) {
                 return self.park().await;
             }
         }
-        // The head goes first: a new holder that took the journal needs the entries.
-        self.write(|head| {
+        // The head goes first: a new holder that took the journal needs the entries. It lists the turn as ended, so that
+        // the next holder removes the entries if this one dies.
+        self.write_head(|head| {
             head.set_turn(&id, None);
             head.set_ended(&id, true);
         })
@@ -243,8 +279,9 @@ impl<'a> TurnJournal<'a> {
         self.attach(None);
         let seat = self.seat.handle();
         // One purge with a wildcard would be cheaper, but a member cannot count what that has removed from its files.
-        let remove = || async { self.fleet_store.inbox().remove_entries(seat, &id).await };
+        let remove = || self.fleet_store.inbox().remove_entries(seat, &id);
         self.until_answered(remove).await?;
+        // The next write of the head stores this.
         if let Some(head) = &mut self.head.known.lock().head {
             head.record.set_ended(&id, false);
         }
@@ -254,43 +291,44 @@ impl<'a> TurnJournal<'a> {
     /// Ends the journal and keeps its entries, for a replay of its dead letters.
     pub(crate) async fn park(&mut self) -> Result<(), AttemptStop> {
         if let Some(turn) = self.turn() {
-            self.write(|head| head.set_turn(&turn.id, None)).await?;
+            self.write_head(|head| head.set_turn(&turn.id, None)).await?;
         }
         self.attach(None);
         Ok(())
     }
 
-    async fn store(&mut self, turn: Turn) -> Result<(), AttemptStop> {
+    async fn store_turn(&mut self, turn: Turn) -> Result<(), AttemptStop> {
         self.attach(Some(turn.clone()));
-        self.write(|head| head.set_turn(&turn.id.clone(), Some(turn))).await
+        self.write_head(|head| head.set_turn(&turn.id.clone(), Some(turn))).await
     }
 
-    /// Where these deliveries are. A replay stores the delivery before it deletes the dead letter, so this order sees one.
-    async fn places(&self, ids: &[String]) -> Result<Vec<DeadLetterTurn>, Error> {
+    async fn read_records(&self, ids: &[String]) -> Result<Vec<DeliveryRecords>, Error> {
         let fleet_store = self.fleet_store;
         let seat = self.seat.handle();
-        let place = ids.iter().map(|id| async move {
-            let dead = fleet_store.inbox().dead_letter(seat, id).await?;
-            Ok((dead.and_then(|dead| dead.record.turn), fleet_store.inbox().delivery(seat, id).await?))
+        let requests = ids.iter().map(|id| async move {
+            // A replay stores the delivery before it deletes the dead letter, so this order sees one of them.
+            let dead_letter_turn = fleet_store.inbox().dead_letter(seat, id).await?.and_then(|dead| dead.record.turn);
+            let waiting = fleet_store.inbox().delivery(seat, id).await?;
+            Ok(DeliveryRecords { dead_letter_turn, waiting })
         });
-        try_join_all(place).await
+        try_join_all(requests).await
     }
 
-    /// Repeats a write until the store has answered, so that no paid answer and no result is lost. The fence cuts it off.
+    /// Repeats a request until the store has answered, so that no paid answer and no result is lost. The loss of the seat cuts it off.
     pub(super) async fn until_answered<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        write: impl Fn() -> F,
+        request: impl Fn() -> F,
     ) -> Result<T, Error> {
-        let mut retry = Backoff::default();
+        let mut backoff = Backoff::default();
         loop {
-            match failover::wait_for_successor(self.env, write()).await {
+            match failover::wait_for_successor(self.env, request()).await {
                 Err(Error::Unknown(unknown)) => {
                     tracing::warn!(seat = self.seat.handle(), error = %unknown, "turn_not_recorded");
                     self.waits.set(self.seat.handle(), Reason::Store, &unknown.to_string());
                 }
                 answered => return answered,
             }
-            retry.wait(self.env).await;
+            backoff.wait(self.env).await;
         }
     }
 }

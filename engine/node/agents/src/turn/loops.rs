@@ -102,16 +102,17 @@ impl LoopDetector {
         if written.is_empty() {
             return;
         }
-        let webhooks = Vec::from_iter(deliveries.iter().filter(|one| one.from.starts_with("webhook:")));
-        let bodies = Vec::from_iter(webhooks.iter().map(|one| body_of(one)));
+        let webhooks = Vec::from_iter(deliveries.iter().filter(|webhook| webhook.from.starts_with("webhook:")));
+        let bodies = Vec::from_iter(webhooks.iter().map(|webhook| body_of(webhook)));
         let issues = Arc::new(BTreeSet::from_iter(bodies.iter().filter_map(issue_of)));
         let heard = BTreeSet::from_iter(bodies.iter().flat_map(texts_in).map(|text| text.start));
         let remembered = Arc::new(BTreeSet::from_iter(heard.iter().copied().take(REMEMBERED_HEARD)));
-        let ids = BTreeSet::from_iter(webhooks.iter().map(|one| digest(&one.id)));
+        let ids = BTreeSet::from_iter(webhooks.iter().map(|webhook| digest(&webhook.id)));
         let seat = digest(&seat);
 
         let mut posts = self.posts.lock();
-        let is_echoed = |post: &&OwnPost| post.seat == seat && post.report.is_some_and(|it| ids.contains(&it.delivery));
+        let is_echoed =
+            |post: &&OwnPost| post.seat == seat && post.report.is_some_and(|report| ids.contains(&report.delivery));
         let cause = posts.iter().filter(is_echoed).filter_map(|post| post.report).max_by_key(|report| report.depth);
         let echoed = BTreeSet::from_iter(posts.iter().filter(is_echoed).map(|post| post.text.start));
         for text in written {
@@ -141,7 +142,7 @@ impl LoopDetector {
             return None;
         }
         let is_same_sender =
-            |report: PostReport| report.delivery == delivery || author.is_some() && report.author == author;
+            |report: PostReport| report.delivery == delivery || (author.is_some() && report.author == author);
         let may_be_reported = |post: &OwnPost| is_recent(post) && post.report.is_none_or(is_same_sender);
         let comment =
             text_at(COMMENTS).filter(|_| author.is_some()).and_then(TextDigests::of).and_then(|text| text.whole);
@@ -151,13 +152,14 @@ impl LoopDetector {
         let own = BTreeSet::from_iter(posts.iter().filter(|post| post.seat == seat).map(|post| post.text.start));
         let is_comment = |post: &OwnPost| comment.is_some() && post.text.whole == comment;
         // A customer's message may come with the earlier posts of its thread.
-        let is_only_news = |post: &OwnPost| {
-            carried.contains(&post.text.start) && carried.iter().all(|it| own.contains(it) || post.heard.contains(it))
+        let has_no_new_text = |post: &OwnPost| {
+            carried.contains(&post.text.start)
+                && carried.iter().all(|start| own.contains(start) || post.heard.contains(start))
         };
         let reported =
-            posts.iter_mut().filter(|post| may_be_reported(post) && (is_comment(post) || is_only_news(post)));
-        let post =
-            reported.max_by_key(|post| (post.report.is_some_and(|it| it.delivery == delivery), is_comment(post)))?;
+            posts.iter_mut().filter(|post| may_be_reported(post) && (is_comment(post) || has_no_new_text(post)));
+        let post = reported
+            .max_by_key(|post| (post.report.is_some_and(|report| report.delivery == delivery), is_comment(post)))?;
         let depth = 1 + post.cause.filter(|cause| cause.author == author).map_or(0, |cause| cause.depth);
         post.report = Some(PostReport { delivery, author, depth });
         // On another issue than the agent's, a person may have written the same.
@@ -174,7 +176,9 @@ impl LoopDetector {
     pub(crate) fn forget_echo(&self, seat: &str, webhook: &Delivery) {
         let seat = digest(&seat);
         let delivery = digest(&webhook.id);
-        self.posts.lock().retain(|post| post.seat != seat || post.report.is_none_or(|it| it.delivery != delivery));
+        self.posts
+            .lock()
+            .retain(|post| post.seat != seat || post.report.is_none_or(|report| report.delivery != delivery));
     }
 }
 

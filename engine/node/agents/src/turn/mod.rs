@@ -1,7 +1,10 @@
 //! One run of a seat's agent: the waiting deliveries go in, and a reply comes out.
 //!
-//! A turn takes the applied company once, and builds everything from it. Uses [`crewlet_state::applied`], [`crate::mcp`] and a
-//! chat-completions provider. Tests: `turn/tests`, and in each file.
+//! [`Turns::attempt`] checks that the seat may work, and takes the applied company once. `rounds` then alternates between
+//! the model (`requests`, `budget`) and its tools (`toolbox`), keeps each step in the `journal`, and ends with the `history`.
+//! The [inbox](crate::inbox) stores the outcome.
+//!
+//! Uses [`crewlet_state::applied`], [`crate::mcp`] and a chat-completions provider. Tests: `turn/tests`, and in each file.
 
 mod budget;
 mod client;
@@ -11,7 +14,7 @@ mod history;
 mod journal;
 mod loops;
 mod pace;
-mod places;
+mod permits;
 mod prompt;
 mod refusals;
 mod requests;
@@ -53,8 +56,8 @@ use self::history::HistoryCache;
 pub(crate) use self::journal::{SharedHead, TurnJournal};
 pub use self::loops::Echo;
 use self::loops::LoopDetector;
-pub(crate) use self::pace::{AttemptPace, PendingMark};
-pub(crate) use self::places::{TurnPermit, TurnPermits};
+pub(crate) use self::pace::{AttemptPace, PaceOptions, PendingMark};
+pub(crate) use self::permits::{TurnPermit, TurnPermits};
 use self::refusals::{RefusedMessages, ToolLimits};
 use crate::mcp::Servers;
 use crate::seats::Seat;
@@ -65,9 +68,11 @@ const LATE_EVENTS_MAX: usize = 1024;
 /// Why an attempt stopped before its turn had an outcome.
 #[derive(Debug)]
 pub enum AttemptStop {
-    /// Something that the turn needs is away. The deliveries wait, at no cost.
+    /// Something that the whole seat needs is unavailable. The deliveries wait, and no failure is counted.
     Waits(Reason, String),
-    /// The same, but these deliveries may be the cause, so other conversations go on. It has a long wait that the provider stated.
+    /// As `Waits`, but these deliveries may be the cause, so other conversations go on.
+    ///
+    /// The duration replaces the lane's backoff, as after a long wait that the provider stated.
     Aside(Reason, String, Option<Duration>),
     /// A budget is spent.
     NoBudget(Box<Refused>),
@@ -98,8 +103,8 @@ impl From<Error> for AttemptStop {
     }
 }
 
-/// Whether this node still holds the seat.
-fn is_held(seat: &Seat) -> Result<(), AttemptStop> {
+/// Stops the attempt if this node has lost the seat.
+fn ensure_held(seat: &Seat) -> Result<(), AttemptStop> {
     if seat.is_fenced() { Err(AttemptStop::Fenced) } else { Ok(()) }
 }
 
@@ -133,11 +138,11 @@ struct TurnsInner {
     loops: LoopDetector,
     tool_limits: ToolLimits,
     histories: HistoryCache,
-    budget_doubts: budget::UnansweredCharges,
+    unanswered_charges: budget::UnansweredCharges,
     headroom: budget::Headroom,
     late_events: Arc<Semaphore>,
-    _pull: Task<()>,
-    _limits: Task<()>,
+    _cooldown_task: Task<()>,
+    _rate_limit_task: Task<()>,
 }
 
 /// One attempt at a turn.
@@ -156,7 +161,7 @@ pub struct TurnAttempt<'a, 'j, 'p> {
 pub struct AttemptCost {
     rounds: u64,
     tokens: u64,
-    /// Those of `tokens` that the provider may have counted in an answer that did not come.
+    /// Those of `tokens` that the provider may have counted in an answer that did not arrive.
     pub estimated: u64,
 }
 
@@ -177,24 +182,23 @@ impl Turns {
     /// Starts to follow the credentials and the rate limits that other nodes report.
     pub fn new(faults: Faults, options: TurnOptions) -> Turns {
         let cooling = CoolingKeys::new(options.env.clone(), options.fleet_store.clone());
-        let pull = tasks::spawn(cooling.clone().pull());
+        let cooldown_task = tasks::spawn(cooling.clone().pull());
         let providers = ProviderClient::new(options.env.clone(), cooling, options.fleet_store.broadcast().clone());
-        let limits = tasks::spawn(providers.hear_limits());
-        let (refusals, histories, budget_doubts, headroom) = Default::default();
+        let rate_limit_task = tasks::spawn(providers.hear_limits());
         let late_events = Arc::new(Semaphore::new(LATE_EVENTS_MAX));
         Turns(Arc::new(TurnsInner {
             options,
             providers,
-            refusals,
+            refusals: RefusedMessages::default(),
             faults,
             loops: LoopDetector::default(),
             tool_limits: ToolLimits::default(),
-            histories,
-            budget_doubts,
-            headroom,
+            histories: HistoryCache::default(),
+            unanswered_charges: budget::UnansweredCharges::default(),
+            headroom: budget::Headroom::default(),
             late_events,
-            _pull: pull,
-            _limits: limits,
+            _cooldown_task: cooldown_task,
+            _rate_limit_task: rate_limit_task,
         }))
     }
 
@@ -207,12 +211,12 @@ impl Turns {
     /// Why a delivery gets no turn, if it only reports a post of its seat.
     pub fn echo(&self, seat: &str, delivery: &Delivery) -> Option<Echo> {
         let TurnsInner { options, loops, faults, .. } = &*self.0;
-        let name = delivery.from.strip_prefix("webhook:")?;
+        let integration = delivery.from.strip_prefix("webhook:")?;
         let echo = loops.judge(seat, delivery)?;
         if echo == Echo::Loop {
-            loops::raise_fault(faults, seat, name);
+            loops::raise_fault(faults, seat, integration);
         }
-        if options.runtime.current()?.company.integrations.get(name).is_some_and(|it| it.own_posts) {
+        if options.runtime.current()?.company.integrations.get(integration).is_some_and(|settings| settings.own_posts) {
             return None;
         }
         if echo == Echo::Loop {
@@ -232,29 +236,30 @@ impl Turns {
         let env = &self.0.options.env;
         let TurnAttempt { seat, conversation, deliveries, journal, spent, pace } = attempt;
         let began = env.now();
-        let mut counted = AttemptMetric { outcome: AttemptStop::Fenced.name(), spent: &mut *spent };
+        let mut metric = AttemptMetric { outcome: AttemptStop::Fenced.name(), spent: &mut *spent };
         let work =
-            Box::pin(self.0.work(TurnAttempt { seat, conversation, deliveries, journal, spent: counted.spent, pace }));
-        let ended = unless(seat.fenced(), work).await.unwrap_or(Err(AttemptStop::Fenced));
-        let name = ended.as_ref().map_or_else(AttemptStop::name, |outcome| outcome.end.name());
-        counted.outcome = name;
-        drop(counted);
-        if spent.tokens > 0 || matches!(ended, Ok(_) | Err(AttemptStop::Refused(_))) {
+            Box::pin(self.0.work(TurnAttempt { seat, conversation, deliveries, journal, spent: metric.spent, pace }));
+        let result = unless(seat.fenced(), work).await.unwrap_or(Err(AttemptStop::Fenced));
+        let outcome_name = result.as_ref().map_or_else(AttemptStop::name, |outcome| outcome.end.name());
+        metric.outcome = outcome_name;
+        drop(metric);
+        // An attempt that only waited gets no event, or an outage would fill the log.
+        if spent.tokens > 0 || matches!(result, Ok(_) | Err(AttemptStop::Refused(_))) {
             TURN_SECONDS.observe(env.now().since(began).as_secs_f64());
-            let event = self.0.event(seat, deliveries, spent, name);
+            let event = self.0.event(seat, deliveries, spent, outcome_name);
             let local = self.0.options.local.clone();
             let record = async move {
                 if let Err(error) = local.record_event(&event).await {
                     tracing::warn!(%error, kind = TURN_ENDED, "event_not_stored");
                 }
             };
-            // The database stores one event after another, which would scatter a burst.
+            // The database stores one event after another. Waiting for it would scatter the turns of a burst.
             match self.0.late_events.clone().try_acquire_owned() {
-                Ok(place) if pace.is_in_burst() => tasks::detach(record.map(move |()| drop(place))),
+                Ok(permit) if pace.is_in_burst() => tasks::detach(record.map(move |()| drop(permit))),
                 Ok(_) | Err(_) => record.await,
             }
         }
-        ended
+        result
     }
 }
 

@@ -21,11 +21,10 @@ const LEAST_RESULT_BYTES: usize = 100;
 /// Stands for an empty reply in the history. Some providers refuse an assistant message without content.
 const NO_REPLY: &str = "(no reply)";
 
-/// What a turn tells its provider.
+/// What a turn sends to its provider.
 pub(super) struct Prompt<'a> {
     instructions: String,
-    /// For each earlier exchange, the texts of the user and of the assistant.
-    past: Vec<[Cow<'a, str>; 2]>,
+    history: Vec<PastTexts<'a>>,
     deliveries: &'a [Delivery],
     /// What an answer belongs to.
     work: Option<&'a OpenWork>,
@@ -34,6 +33,12 @@ pub(super) struct Prompt<'a> {
     lengths: BTreeMap<usize, usize>,
     /// Whether [`Prompt::shorten`] has removed anything.
     pub(super) is_shortened: bool,
+}
+
+/// The two messages of an earlier exchange.
+struct PastTexts<'a> {
+    asked: Cow<'a, str>,
+    replied: Cow<'a, str>,
 }
 
 /// One step that makes a request shorter.
@@ -50,7 +55,8 @@ enum PromptCut {
 impl<'a> Prompt<'a> {
     pub(super) fn new(
         instructions: String,
-        (past, calls): (&'a [Exchange], &[PastCall]),
+        exchanges: &'a [Exchange],
+        calls: &[PastCall],
         deliveries: &'a [Delivery],
         work: Option<&'a OpenWork>,
         zone: &'a Zone,
@@ -58,10 +64,11 @@ impl<'a> Prompt<'a> {
         let texts = |(position, past): (usize, &'a Exchange)| {
             let calls = calls.iter().filter(|call| call.exchange == position);
             let asked = calls.fold(Cow::from(&past.asked), |all, call| all + Cow::from(described(call)));
-            [asked, Cow::from(if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied })]
+            let replied = if past.replied.trim().is_empty() { NO_REPLY } else { &past.replied };
+            PastTexts { asked, replied: Cow::from(replied) }
         };
-        let past = past.iter().enumerate().map(texts).collect();
-        Prompt { instructions, past, deliveries, work, zone, lengths: BTreeMap::new(), is_shortened: false }
+        let history = exchanges.iter().enumerate().map(texts).collect();
+        Prompt { instructions, history, deliveries, work, zone, lengths: BTreeMap::new(), is_shortened: false }
     }
 
     /// Shortens it after a refusal, which its length or its history may have caused. Returns `false` if that removes nothing.
@@ -70,9 +77,12 @@ impl<'a> Prompt<'a> {
             Some(PromptCut::Results(positions, bytes)) => {
                 self.lengths.extend(positions.into_iter().map(|at| (at, bytes)))
             }
-            Some(PromptCut::Exchanges(count)) => drop(self.past.drain(..count)),
+            Some(PromptCut::Exchanges(count)) => {
+                self.history.drain(..count);
+            }
             Some(PromptCut::LastExchange(bytes)) => {
-                for text in &mut self.past[0] {
+                let PastTexts { asked, replied } = &mut self.history[0];
+                for text in [asked, replied] {
                     *text = without_middle(text, bytes).into_owned().into();
                 }
             }
@@ -90,15 +100,15 @@ impl<'a> Prompt<'a> {
     /// Old results go first, and the newest last. Each step takes half, so that few requests find what fits.
     fn next_cut(&self, entries: &[Entry]) -> Option<PromptCut> {
         let length = |(at, entry): (usize, &Entry)| match entry {
-            Entry::Called { text, .. } => Some((at, self.most(at).min(text.len()))),
+            Entry::Called { text, .. } => Some((at, self.result_bytes_max(at).min(text.len()))),
             _ => None,
         };
         let mut old: Vec<_> = entries.iter().enumerate().filter_map(length).collect();
         let newest = old.pop().filter(|(_, bytes)| *bytes > SHORT_RESULT_BYTES);
-        let older_half = |most: usize| {
-            let mut long: Vec<_> = old.iter().filter(|(_, bytes)| *bytes > most).map(|(at, _)| *at).collect();
+        let older_half = |bytes_max: usize| {
+            let mut long: Vec<_> = old.iter().filter(|(_, bytes)| *bytes > bytes_max).map(|(at, _)| *at).collect();
             long.truncate(long.len().div_ceil(2));
-            (!long.is_empty()).then_some(PromptCut::Results(long, most))
+            (!long.is_empty()).then_some(PromptCut::Results(long, bytes_max))
         };
         older_half(SHORT_RESULT_BYTES)
             .or_else(|| self.history_cut())
@@ -108,14 +118,14 @@ impl<'a> Prompt<'a> {
     }
 
     fn history_cut(&self) -> Option<PromptCut> {
-        let [asked, replied] = self.past.last()?;
-        Some(match (self.past.len(), asked.len().max(replied.len())) {
+        let PastTexts { asked, replied } = self.history.last()?;
+        Some(match (self.history.len(), asked.len().max(replied.len())) {
             (1, bytes) if bytes > SHORT_RESULT_BYTES => PromptCut::LastExchange(bytes / 2),
             (count, _) => PromptCut::Exchanges(count.div_ceil(2)),
         })
     }
 
-    fn most(&self, position: usize) -> usize {
+    fn result_bytes_max(&self, position: usize) -> usize {
         self.lengths.get(&position).copied().unwrap_or(usize::MAX)
     }
 
@@ -129,7 +139,7 @@ impl<'a> Prompt<'a> {
         let (Some(work), [answer]) = (self.work, self.deliveries) else {
             return ask(self.deliveries, self.zone, whole_text);
         };
-        let after = |earlier: &str, delivery: &Delivery| {
+        let with_context = |earlier: &str, delivery: &Delivery| {
             let question =
                 work.question(delivery).map(|question| quoted("Your question", question)).unwrap_or_default();
             let text = format!("{earlier}{question}{}", whole_text(delivery));
@@ -137,16 +147,17 @@ impl<'a> Prompt<'a> {
         };
         let is_known = |delivery: &Delivery| {
             let text = ask(std::slice::from_ref(delivery), self.zone, whole_text);
-            self.past.iter().any(|[asked, _]| asked.contains(&text))
+            self.history.iter().any(|past| past.asked.contains(&text))
         };
         let lacked = work.heard.iter().filter(|heard| heard.id != answer.id && !is_known(heard));
-        after(&String::from_iter(lacked.map(|heard| quoted("Earlier in this task", &after("", heard)))), answer)
+        let earlier = String::from_iter(lacked.map(|heard| quoted("Earlier in this task", &with_context("", heard))));
+        with_context(&earlier, answer)
     }
 
     /// The messages for the provider of this name.
     pub(super) fn messages(&self, entries: &[Entry], provider: &str) -> Vec<Value> {
         let mut messages = vec![message("system", self.instructions.clone())];
-        for [asked, replied] in &self.past {
+        for PastTexts { asked, replied } in &self.history {
             messages.extend([message("user", asked.to_string()), message("assistant", replied.to_string())]);
         }
         messages.push(message("user", self.newest()));
@@ -154,7 +165,7 @@ impl<'a> Prompt<'a> {
             messages.push(round.answer.message(round.provider == provider));
             for (call, (at, entry)) in round.answer.calls.iter().zip(entries.iter().enumerate().skip(position + 1)) {
                 if let Entry::Called { text, .. } = entry {
-                    messages.push(call.result(&cut(text, self.most(at))));
+                    messages.push(call.result(&cut(text, self.result_bytes_max(at))));
                 }
             }
         }

@@ -16,13 +16,28 @@ use super::client::NoAnswer;
 pub(super) const PATIENCE: Duration = Duration::from_secs(600);
 const PATIENCE_MAX: Duration = Duration::from_secs(3600);
 
+/// After this many failures, a probe shows whether the message fails alone.
+const FAILURES_BEFORE_PROBE: u32 = 3;
+
 /// A message without an attempt for this long has left the node.
-const KEPT_FOR: Duration = Duration::from_secs(25 * 3600);
+const SUSPICION_AGE_MAX: Duration = Duration::from_secs(25 * 3600);
 
-/// The messages whose requests have failed since their last answer, by seat and id.
+/// The messages whose requests have failed since their last answer.
 #[derive(Default)]
-pub(super) struct RefusedMessages(Mutex<HashMap<(String, String), (Instant, MessageSuspicion)>>);
+pub(super) struct RefusedMessages(Mutex<HashMap<MessageKey, SuspectedMessage>>);
 
+#[derive(PartialEq, Eq, Hash)]
+pub(super) struct MessageKey {
+    pub(super) seat: String,
+    pub(super) id: String,
+}
+
+struct SuspectedMessage {
+    used_at: Instant,
+    suspicion: MessageSuspicion,
+}
+
+/// The evidence that a message causes the failures of its requests, and not the provider.
 #[derive(Clone, Default)]
 pub(super) struct MessageSuspicion {
     /// Without rate limits.
@@ -37,24 +52,33 @@ pub(super) struct MessageSuspicion {
 impl MessageSuspicion {
     /// Whether the seat's probe goes first. It may take the tokens that the request needs, so the last chance has none.
     pub(super) fn needs_probe(&self, now: Instant) -> bool {
-        self.is_overdue(now) && !self.has_last_chance || self.failures >= 3 && !self.fails_alone
+        let needs_last_proof = self.is_overdue(now) && !self.has_last_chance;
+        let needs_first_proof = self.failures >= FAILURES_BEFORE_PROBE && !self.fails_alone;
+        needs_last_proof || needs_first_proof
     }
 
     /// Notes a failure of the message's own request. Returns whether the message is at fault.
-    pub(super) fn blames(&mut self, none: &NoAnswer, is_probed: bool, least: Duration, now: Instant) -> bool {
+    pub(super) fn blames(&mut self, failure: &NoAnswer, is_probed: bool, patience_min: Duration, now: Instant) -> bool {
         // The probe has the same settings. So a rejection that spares it is about the message, even if it names a setting.
-        let is_rejection = matches!(none.status, 400 | 422) && none.owner == Owner::Configuration;
-        let is_blamed = self.has_last_chance || is_probed && (is_rejection || !none.may_pass());
+        let is_rejection = matches!(failure.status, 400 | 422) && failure.owner == Owner::Configuration;
+        let is_blamed = self.has_last_chance || (is_probed && (is_rejection || !failure.may_pass()));
         self.has_last_chance = is_probed && self.is_overdue(now);
         self.fails_alone = self.fails_alone || is_probed;
-        self.failures += u32::from(!none.is_rate_limit);
-        if is_probed || none.is_rate_limit {
-            self.patient_until.get_or_insert_with(|| now + none.wait.unwrap_or_default().clamp(least, PATIENCE_MAX));
+        if !failure.is_rate_limit {
+            self.failures += 1;
+        }
+        if is_probed || failure.is_rate_limit {
+            self.patient_until
+                .get_or_insert_with(|| now + failure.wait.unwrap_or_default().clamp(patience_min, PATIENCE_MAX));
         }
         is_blamed
     }
 
-    /// Other requests fail too.
+    pub(super) fn reset(&mut self) {
+        *self = MessageSuspicion::default();
+    }
+
+    /// Drops the evidence but keeps the count, because other requests fail too.
     pub(super) fn excuse(&mut self) {
         *self = MessageSuspicion { failures: self.failures, ..MessageSuspicion::default() };
     }
@@ -72,28 +96,31 @@ impl MessageSuspicion {
 impl RefusedMessages {
     pub(super) fn with<T>(
         &self,
-        message: (String, String),
+        message: MessageKey,
         now: Instant,
         work: impl FnOnce(&mut MessageSuspicion) -> T,
     ) -> T {
         let mut all = self.0.lock();
+        // Pruning only before the map would grow keeps its cost for each call constant.
         if all.len() == all.capacity() {
-            all.retain(|_, (at, _)| now.since(*at) < KEPT_FOR);
+            all.retain(|_, suspected| now.since(suspected.used_at) < SUSPICION_AGE_MAX);
         }
-        let (at, suspicion) = all.entry(message).or_insert_with(|| (now, MessageSuspicion::default()));
-        *at = now;
-        work(suspicion)
+        let suspected = all
+            .entry(message)
+            .or_insert_with(|| SuspectedMessage { used_at: now, suspicion: MessageSuspicion::default() });
+        suspected.used_at = now;
+        work(&mut suspected.suspicion)
     }
 
-    pub(super) fn clear(&self, message: &(String, String)) {
+    pub(super) fn clear(&self, message: &MessageKey) {
         self.0.lock().remove(message);
     }
 }
 
 /// Whether a request with fewer tools is worth a try. Providers name that limit in many ways, and some gateways with status 500.
-pub(super) fn may_be_tool_limit(none: &NoAnswer) -> bool {
-    let is_refusal = matches!(none.owner, Owner::Request | Owner::Configuration);
-    none.tokens == 0 && (is_refusal || (none.owner == Owner::Outage && none.why.contains("tools")))
+pub(super) fn may_be_tool_limit(failure: &NoAnswer) -> bool {
+    let is_refusal = matches!(failure.owner, Owner::Request | Owner::Configuration);
+    failure.tokens == 0 && (is_refusal || (failure.owner == Owner::Outage && failure.why.contains("tools")))
 }
 
 /// By seat, the epoch in which its provider refused all tools and then accepted fewer. Another epoch may have another provider.

@@ -15,7 +15,7 @@ use self::keys::{KeyFailure, ModelRequest, SHORT_WAIT_MAX};
 use super::budget::TurnBudget;
 use super::client::{NoAnswer, SeatProvider};
 use super::prompt::Prompt;
-use super::refusals::{MessageSuspicion, PATIENCE, may_be_tool_limit};
+use super::refusals::{MessageKey, MessageSuspicion, PATIENCE, may_be_tool_limit};
 use super::toolbox::Toolbox;
 use super::{AttemptCost, AttemptStop, TurnsInner};
 use crate::seats::Seat;
@@ -42,99 +42,113 @@ impl AttemptRequests<'_> {
     ) -> Result<Answer, AttemptStop> {
         let TurnsInner { options, refusals, tool_limits, .. } = self.shared;
         let seat = self.seat.handle();
+        // Set for the one request that follows a refusal with fewer tools.
         let mut refusal_of_all_tools = None;
-        let mut proved = None;
+        let mut proved_status = None;
         loop {
-            self.budget.has_room().await?;
-            let request = self.fitting(entries, tools, is_last)?;
-            let earlier = refusal_of_all_tools.take();
+            self.budget.ensure_room().await?;
+            let body = self.fitting_body(entries, tools, is_last)?;
+            let tools_refusal = refusal_of_all_tools.take();
             let now = options.env.now();
-            let needs_probe = self.suspicion(|it| it.needs_probe(now));
-            let mut asked = ModelRequest { request, entries, tools, is_last, proved, needs_probe, is_probed: false };
-            let (none, stop) = match Box::pin(self.ask(&mut asked)).await {
+            let needs_probe = self.with_suspicion(|suspicion| suspicion.needs_probe(now));
+            let mut request =
+                ModelRequest { body, entries, tools, is_last, proved_status, needs_probe, is_probed: false };
+            let (failure, stop) = match Box::pin(self.ask(&mut request)).await {
                 Ok(answer) => {
                     refusals.clear(&self.message());
-                    if let Some(refusal) = &earlier {
+                    if let Some(refusal) = &tools_refusal {
                         tool_limits.add(seat, self.epoch, refusal);
                         tools.warn_of_limit(seat);
                     }
                     self.spent.rounds += 1;
                     return Ok(answer);
                 }
-                Err(missed) => self.judge(missed, &asked)?,
+                Err(key_failure) => self.judge(key_failure, &request)?,
             };
             let is_refused = matches!(stop, AttemptStop::Refused(_));
-            proved = if is_refused && (asked.is_probed || none.may_pass()) { Some(none.status) } else { proved };
-            if may_be_tool_limit(&none) && tools.shorten() {
-                refusal_of_all_tools = Some(none);
+            if is_refused && (request.is_probed || failure.may_pass()) {
+                proved_status = Some(failure.status);
+            }
+            if may_be_tool_limit(&failure) && tools.shorten() {
+                refusal_of_all_tools = Some(failure);
                 continue;
             }
-            if !is_refused || none.tokens > 0 || !self.prompt.shorten(entries) {
+            // Only a refusal that cost nothing is worth another request with a shorter prompt.
+            let is_shortened = is_refused && failure.tokens == 0 && self.prompt.shorten(entries);
+            if !is_shortened {
                 if !is_refused && !entries.is_empty() {
-                    tracing::debug!(seat, why = none.why, "turn_waits_for_its_provider");
+                    tracing::debug!(seat, why = failure.why, "turn_waits_for_its_provider");
                 }
                 return Err(stop);
             }
-            if earlier.is_some() {
+            if tools_refusal.is_some() {
+                // Fewer tools did not help, so the shorter prompt gets all of them again.
                 tools.restore();
             }
-            tracing::warn!(seat, why = none.why, "conversation_shortened");
+            tracing::warn!(seat, why = failure.why, "conversation_shortened");
         }
     }
 
-    /// A failure, and how the attempt stops unless a changed request helps.
-    fn judge(&self, missed: KeyFailure, asked: &ModelRequest<'_>) -> Result<(NoAnswer, AttemptStop), AttemptStop> {
+    /// Returns the failure, and how the attempt stops unless a changed request helps. An error stops it in any case.
+    fn judge(
+        &self,
+        key_failure: KeyFailure,
+        request: &ModelRequest<'_>,
+    ) -> Result<(NoAnswer, AttemptStop), AttemptStop> {
         let name = self.provider.name();
         let now = self.shared.options.env.now();
-        let why = |none: &NoAnswer| format!("the provider {name}: {}", none.why);
-        let aside = |reason, none: &NoAnswer| {
-            AttemptStop::Aside(reason, why(none), none.wait.filter(|wait| *wait > SHORT_WAIT_MAX))
+        let why = |failure: &NoAnswer| format!("the provider {name}: {}", failure.why);
+        let aside = |reason, failure: &NoAnswer| {
+            AttemptStop::Aside(reason, why(failure), failure.wait.filter(|wait| *wait > SHORT_WAIT_MAX))
         };
-        let (none, is_oversized) = match missed {
+        let (failure, is_oversized) = match key_failure {
             KeyFailure::Stop(stop) => return Err(stop),
-            KeyFailure::Limited(none) => return Err(aside(Reason::Outage, &none)),
-            KeyFailure::Open(none) => {
-                self.suspicion(std::mem::take);
-                return Err(AttemptStop::Waits(reason(&none), why(&none)));
+            KeyFailure::Limited(failure) => return Err(aside(Reason::Outage, &failure)),
+            KeyFailure::Open(failure) => {
+                self.with_suspicion(MessageSuspicion::reset);
+                return Err(AttemptStop::Waits(reason(&failure), why(&failure)));
             }
-            KeyFailure::Probe(none) => {
-                self.suspicion(MessageSuspicion::excuse);
-                return Ok((none.clone(), AttemptStop::Waits(reason(&none), why(&none))));
+            KeyFailure::Probe(failure) => {
+                self.with_suspicion(MessageSuspicion::excuse);
+                return Ok((failure.clone(), AttemptStop::Waits(reason(&failure), why(&failure))));
             }
-            KeyFailure::Request(none, is_oversized) => (none, is_oversized),
+            KeyFailure::Request { failure, is_oversized } => (failure, is_oversized),
         };
         // A limit of tokens passes within a minute.
-        let least = if is_oversized { FLOOR } else { PATIENCE };
-        let stop = if none.tokens > 0 && none.owner != Owner::Request {
-            AttemptStop::Failed { error: why(&none), is_charged: true }
-        } else if none.owner == Owner::Request
-            || asked.proved == Some(none.status)
-            || self.suspicion(|it| it.blames(&none, asked.is_probed, least, now))
+        let patience_min = if is_oversized { FLOOR } else { PATIENCE };
+        let stop = if failure.tokens > 0 && failure.owner != Owner::Request {
+            AttemptStop::Failed { error: why(&failure), is_charged: true }
+        } else if failure.owner == Owner::Request
+            || request.proved_status == Some(failure.status)
+            || self.with_suspicion(|suspicion| suspicion.blames(&failure, request.is_probed, patience_min, now))
         {
-            self.suspicion(std::mem::take);
-            AttemptStop::Refused(why(&none))
-        } else if self.is_separable(asked) && (asked.is_probed || is_oversized || none.cools()) {
+            self.with_suspicion(MessageSuspicion::reset);
+            AttemptStop::Refused(why(&failure))
+        } else if self.is_separable(request) && (request.is_probed || is_oversized || failure.cools()) {
             // After a failure each delivery runs alone, so only the one at fault needs the patience.
-            AttemptStop::Failed { error: why(&none), is_charged: false }
-        } else if is_oversized && none.wait <= Some(SHORT_WAIT_MAX) && self.suspicion(|it| it.is_nearly_overdue(now)) {
+            AttemptStop::Failed { error: why(&failure), is_charged: false }
+        } else if is_oversized
+            && failure.wait <= Some(SHORT_WAIT_MAX)
+            && self.with_suspicion(|suspicion| suspicion.is_nearly_overdue(now))
+        {
             // The seat's back-off would double the time for which the later messages wait.
-            AttemptStop::Aside(Reason::Outage, why(&none), Some(SHORT_WAIT_MAX))
+            AttemptStop::Aside(Reason::Outage, why(&failure), Some(SHORT_WAIT_MAX))
         } else {
-            aside(if self.suspicion(|it| it.fails_alone) { Reason::Outage } else { reason(&none) }, &none)
+            let fails_alone = self.with_suspicion(|suspicion| suspicion.fails_alone);
+            aside(if fails_alone { Reason::Outage } else { reason(&failure) }, &failure)
         };
-        Ok((none, stop))
+        Ok((failure, stop))
     }
 
     /// The next request, shortened until its reservation is below every ceiling.
-    fn fitting(&mut self, entries: &[Entry], tools: &Toolbox, is_last: bool) -> Result<Bytes, AttemptStop> {
+    fn fitting_body(&mut self, entries: &[Entry], tools: &Toolbox, is_last: bool) -> Result<Bytes, AttemptStop> {
         let AttemptRequests { budget, provider, prompt, .. } = self;
         loop {
-            let request = provider.request(&prompt.messages(entries, provider.name()), &tools.offered, is_last);
-            let Some(no_room) = budget.never_fits(request.len())? else { return Ok(request) };
+            let body = provider.request(&prompt.messages(entries, provider.name()), &tools.offered, is_last);
+            let Some(no_room) = budget.never_fits(body.len())? else { return Ok(body) };
             // If the smallest request is too large as well, no message is at fault.
-            if let Some(no_room) =
-                budget.never_fits(provider.request(&prompt.probe(), &tools.offered, is_last).len())?
-            {
+            let smallest_bytes = provider.request(&prompt.probe(), &tools.offered, is_last).len();
+            if let Some(no_room) = budget.never_fits(smallest_bytes)? {
                 return Err(AttemptStop::Waits(Reason::Configuration, no_room.to_string()));
             }
             if !prompt.shorten(entries) {
@@ -145,22 +159,25 @@ impl AttemptRequests<'_> {
     }
 
     /// Whether the turn's deliveries could run one by one.
-    fn is_separable(&self, asked: &ModelRequest<'_>) -> bool {
-        self.deliveries.len() > 1 && asked.entries.is_empty()
+    fn is_separable(&self, request: &ModelRequest<'_>) -> bool {
+        self.deliveries.len() > 1 && request.entries.is_empty()
     }
 
-    fn message(&self) -> (String, String) {
-        (self.seat.handle().to_owned(), self.deliveries.first().map(|first| first.id.clone()).unwrap_or_default())
+    /// The turn's first delivery, to which failures are attributed.
+    fn message(&self) -> MessageKey {
+        let seat = self.seat.handle().to_owned();
+        let id = self.deliveries.first().map(|first| first.id.clone()).unwrap_or_default();
+        MessageKey { seat, id }
     }
 
-    fn suspicion<T>(&self, work: impl FnOnce(&mut MessageSuspicion) -> T) -> T {
+    fn with_suspicion<T>(&self, work: impl FnOnce(&mut MessageSuspicion) -> T) -> T {
         self.shared.refusals.with(self.message(), self.shared.options.env.now(), work)
     }
 }
 
-fn reason(none: &NoAnswer) -> Reason {
-    match none.owner {
-        Owner::Key if !none.is_rate_limit => Reason::Keys,
+fn reason(failure: &NoAnswer) -> Reason {
+    match failure.owner {
+        Owner::Key if !failure.is_rate_limit => Reason::Keys,
         Owner::Configuration | Owner::Request => Reason::Configuration,
         _ => Reason::Outage,
     }

@@ -124,13 +124,13 @@ impl Node {
         let head = SharedHead::default();
         let mut journal = TurnJournal::new(&self.turns.0.options.env, &self.fleet_store, &self.waits, seat, &head);
         let attempt = async {
-            journal.read().await?;
+            journal.read_head().await?;
             journal.find(deliveries);
             journal.close_abandoned(journal.unattended()).await?;
             if let Some(turn) = journal.turn().cloned() {
                 journal.resume(turn).await?;
             }
-            journal.is_held()?;
+            journal.ensure_held()?;
             let spent = &mut AttemptCost::default();
             let pace = &AttemptPace::at_once();
             let attempt = TurnAttempt { seat, conversation, deliveries, journal: &mut journal, spent, pace };

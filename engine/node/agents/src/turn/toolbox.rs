@@ -20,8 +20,8 @@ const OFFERED_MAX: usize = 128;
 /// The tools that a model may call. They stay the same for the whole turn.
 pub(super) struct Toolbox {
     servers: Servers,
-    /// The tool and whether it is repeatable, by the name that the model uses.
-    named: BTreeMap<String, (Target, bool)>,
+    /// By the name that the model uses.
+    named: BTreeMap<String, CallableTool>,
     /// The tools, as a request lists them.
     pub(super) offered: Vec<Value>,
     /// What their servers say about them, to follow the instructions of the seat.
@@ -32,6 +32,11 @@ pub(super) struct Toolbox {
     above_limit: Vec<String>,
     /// The servers that the seat should have, and that do not run.
     pub(super) missing: Vec<Missing>,
+}
+
+struct CallableTool {
+    target: Target,
+    is_repeatable: bool,
 }
 
 /// A call that can be sent.
@@ -72,7 +77,7 @@ impl Toolbox {
             if let Some(text) = instructions.filter(|text| !text.is_empty()) {
                 advice += &format!("\n\nThe server {server} says about its tools:\n{text}");
             }
-            let within = Duration::from_secs(company.mcp_servers[&server].timeout_seconds);
+            let timeout = Duration::from_secs(company.mcp_servers[&server].timeout_seconds);
             let listed: Vec<&str> = tools.iter().map(|tool| &*tool.name).collect();
             unknown.extend(
                 choice.of(&server).filter(|tool| !listed.contains(tool)).map(|tool| format!("{server}/{tool}")),
@@ -90,7 +95,8 @@ impl Toolbox {
                 offered.push(json!({"type": "function", "function": function}));
                 let hints = tool.annotations.iter().flat_map(|hints| [hints.read_only_hint, hints.idempotent_hint]);
                 let is_repeatable = hints.flatten().any(|hint| hint);
-                named.insert(name, (Target { row: row.clone(), tool: tool.name.to_string(), within }, is_repeatable));
+                let target = Target { row: row.clone(), tool: tool.name.to_string(), within: timeout };
+                named.insert(name, CallableTool { target, is_repeatable });
             }
         }
         if servers.is_news(seat, unknown.clone()) && !unknown.is_empty() {
@@ -125,7 +131,7 @@ impl Toolbox {
 
     /// Checks a call of the model, and sends nothing. The error is the text that the model reads.
     pub(super) fn prepare(&self, name: &str, arguments: &str) -> Result<PreparedCall, String> {
-        let Some((target, is_repeatable)) = self.named.get(name) else {
+        let Some(CallableTool { target, is_repeatable }) = self.named.get(name) else {
             return Err(format!("there is no tool {}", cut(name, 200)));
         };
         // Some models send an empty text for a call without arguments.

@@ -1,7 +1,7 @@
 //! The text of a webhook's body, which may be compressed with gzip.
 //!
 //! The webhook's record keeps the charset, because the node that verifies has no headers. Uses `flate2` and `encoding_rs`.
-//! Tests: in this file, and `inbox/tests/webhooks.rs`.
+//! Tests: in this file, and `engine/node/src/tests/inbox/webhooks.rs`.
 
 use std::borrow::Cow;
 use std::io::Read;

@@ -1,6 +1,6 @@
 //! Decides whether a verified webhook is worth a turn.
 //!
-//! Uses the integration's `events` and `ignore`. Tests: in this file, and `inbox/tests/senders.rs`.
+//! Uses the integration's `events` and `ignore`. Tests: in this file, and `engine/node/src/tests/inbox/senders.rs`.
 
 use nodeproto::company::{Company, Scheme};
 use nodeproto::record::delivery::Hook;
@@ -21,13 +21,13 @@ pub fn why_filtered(company: &Company, hook: &Hook, text: &str, is_thread_reply:
         wanted => !is_ping && wanted.is_none_or(|wanted| wanted.iter().any(|name| name == "*")),
     };
     if !is_taken && !is_thread_reply {
-        return Some(
-            event
-                .map_or_else(|| "it names no event".to_owned(), |event| format!("`events` does not take this {event}")),
-        );
+        return Some(match event {
+            Some(event) => format!("`events` does not take this {event}"),
+            None => "it names no event".to_owned(),
+        });
     }
     let is_form = hook.is_form && !text.trim_start().starts_with(['{', '[']);
-    let form = is_form.then(|| form::fields(&hook.body)).flatten();
+    let form = if is_form { form::fields(&hook.body) } else { None };
     let rule = company.ignoring_rule(name, |pointer| match &form {
         Some(fields) => fields.get(&pointer[1..]).filter(|value| !value.is_empty()).cloned(),
         None => field(text, pointer),
@@ -54,19 +54,26 @@ pub fn mention(company: &Company, hook: &Hook, text: &str) -> Option<String> {
 /// The entries of `events` that take this webhook. Some senders name a subscription otherwise than its event.
 fn spellings(scheme: Scheme, event: &str, body: &str) -> Vec<String> {
     let mut names = vec![event.to_owned()];
-    let action = match scheme {
+    let action_pointer = match scheme {
         Scheme::Slack => {
-            let channel = field(body, "/event/channel_type").filter(|_| event == "message");
-            names.extend(channel.map(|kind| match &*kind {
-                "channel" | "group" => format!("message.{kind}s"),
-                _ => format!("message.{kind}"),
-            }));
+            if let Some(kind) = field(body, "/event/channel_type")
+                && event == "message"
+            {
+                names.push(match &*kind {
+                    "channel" | "group" => format!("message.{kind}s"),
+                    _ => format!("message.{kind}"),
+                });
+            }
             "/event/subtype"
         }
         Scheme::Gitlab => {
             let kind = event.trim_end_matches(" Hook").to_ascii_lowercase().replace(' ', "_");
             names.extend([format!("{kind}_events"), format!("{kind}s_events"), kind]);
-            names.extend(field(body, "/object_kind").filter(|_| event == "Job Hook"));
+            if let Some(kind) = field(body, "/object_kind")
+                && event == "Job Hook"
+            {
+                names.push(kind);
+            }
             "/object_attributes/action"
         }
         Scheme::Shopify => {
@@ -75,7 +82,7 @@ fn spellings(scheme: Scheme, event: &str, body: &str) -> Vec<String> {
         }
         _ => "/action",
     };
-    if let Some(action) = field(body, action) {
+    if let Some(action) = field(body, action_pointer) {
         names.extend(Vec::from_iter(names.iter().map(|name| format!("{name}.{action}"))));
     }
     names

@@ -1,6 +1,6 @@
 //! Decodes a body that is a URL-encoded form, as GitHub sends by default. Its signature covers the encoded bytes.
 //!
-//! Uses `form_urlencoded`. Tests: `inbox/tests/senders.rs`.
+//! Uses `form_urlencoded`. Tests: `engine/node/src/tests/inbox/senders.rs`.
 
 use std::collections::BTreeMap;
 

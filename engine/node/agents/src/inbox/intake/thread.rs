@@ -1,13 +1,13 @@
 //! Reads what a Slack event in a channel means for an integration with `follow_threads`.
 //!
-//! Uses the event's body. Tests: `inbox/tests/threads.rs`.
+//! Uses the event's body. Tests: `engine/node/src/tests/inbox/threads.rs`.
 
 use nodeproto::company::{Company, is_own_slack_post};
 use nodeproto::record::delivery::Hook;
 
 use super::senders::field;
 
-/// The subtypes of a `message` that someone has just posted. The others report changes, deletions, joins and the like.
+/// The subtypes of a `message` that was just posted. The others report changes, deletions, joins and the like.
 const NEW_POSTS: [&str; 4] = ["bot_message", "file_share", "me_message", "thread_broadcast"];
 
 /// The subtypes that report a change of a post.
@@ -48,8 +48,8 @@ pub fn of(company: &Company, hook: &Hook, body: &str) -> Option<ThreadEvent> {
         return None;
     }
     // An edit has the post under `message`, and a deletion under `previous_message`.
-    let places = ["/event/message", "/event/previous_message", "/event"];
-    let post = places.into_iter().find(|place| at(&format!("{place}/ts")).is_some())?;
+    let pointers = ["/event/message", "/event/previous_message", "/event"];
+    let post = pointers.into_iter().find(|pointer| at(&format!("{pointer}/ts")).is_some())?;
     let own_time = at(&format!("{post}/ts"))?;
     let thread = at(&format!("{post}/thread_ts")).unwrap_or_else(|| own_time.clone());
     let subtype = at("/event/subtype");

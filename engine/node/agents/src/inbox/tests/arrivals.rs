@@ -154,7 +154,7 @@ async fn removal_on_a_busy_node_waits_for_the_second_unless_the_holder_needs_it(
         join_all((0..9).map(|_| fleet_store.bursts().next())).await;
         assert_eq!(send(&fleet_store, "ada", None, &delivery(&is_needed.to_string())).await, Ok(true));
         let outcome = Outcome::new(outcome::End::Done, env.wall());
-        removals.finish(&env, &fleet_store, waiting().await, outcome, true).await;
+        removals.conclude_and_remove(&env, &fleet_store, waiting().await, outcome, finish::WriteTiming::InBurst).await;
         let began = env.now();
         env.sleep(TICK).await;
         assert_eq!(waiting().await.len(), 1);

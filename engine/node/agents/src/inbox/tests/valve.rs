@@ -161,7 +161,7 @@ async fn valve_is_asked_after_the_wait_for_a_place_and_a_closed_one_takes_no_pla
     capped.at(2100).await;
     bob.end(End::Fenced);
     capped.at(2500).await;
-    assert_eq!((capped.reason(), inboxes.0.places.permits.available_permits()), (Some(Reason::Rate), 1));
+    assert_eq!((capped.reason(), inboxes.0.permits.semaphore.available_permits()), (Some(Reason::Rate), 1));
     capped.at(6000).await;
     assert_eq!(capped.counts(), [0, 0, 2, 2, 1]);
 }

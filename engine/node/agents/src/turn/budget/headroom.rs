@@ -15,22 +15,31 @@ const CHARGES_MIN: u64 = 10_000;
 /// For how long the counters of a charge are evidence.
 const USAGE_AGE_MAX: Duration = Duration::from_secs(2);
 
-/// The company's counters after this node's last charge, if that was admitted, and when it was sent.
+/// The company's counters after this node's last charge, if that was admitted.
 #[derive(Default)]
-pub(in crate::turn) struct Headroom(Mutex<Option<(Usage, Instant)>>);
+pub(in crate::turn) struct Headroom(Mutex<Option<ChargedUsage>>);
+
+#[derive(Clone, Copy)]
+struct ChargedUsage {
+    usage: Usage,
+    /// When the charge was sent.
+    sent: Instant,
+}
 
 impl Headroom {
     pub(super) fn note(&self, usage: Option<Usage>, sent: Instant) {
-        *self.0.lock() = usage.map(|usage| (usage, sent));
+        *self.0.lock() = usage.map(|usage| ChargedUsage { usage, sent });
     }
 
     pub(super) fn is_ample(&self, ceilings: Ceilings, tokens: u64, now: Instant) -> bool {
-        let recent = self.0.lock().filter(|(_, sent)| now.since(*sent) < USAGE_AGE_MAX);
+        let recent = self.0.lock().filter(|charged| now.since(charged.sent) < USAGE_AGE_MAX);
         let needed = tokens.saturating_mul(CHARGES_MIN);
         Period::ALL.into_iter().all(|period| match (ceilings.of(period), recent) {
             (None, _) => true,
             (Some(_), None) => false,
-            (Some(ceiling), Some((usage, _))) => ceiling.get().saturating_sub(usage[period].spent) >= needed,
+            (Some(ceiling), Some(ChargedUsage { usage, .. })) => {
+                ceiling.get().saturating_sub(usage[period].spent) >= needed
+            }
         })
     }
 }

@@ -11,11 +11,11 @@ use engine::{failover, tasks};
 use futures_util::future::{BoxFuture, FutureExt};
 use nodeproto::wait::Reason;
 
-use super::{GoesOn, TurnBudget};
+use super::{PendingCharge, TurnBudget};
 use crate::turn::{AttemptStop, waits};
 
 /// How much longer than the provider's timeout a reservation lasts: for a rate limit before the call, and an election after it.
-const SLACK: Duration = Duration::from_secs(120);
+const RESERVATION_SLACK: Duration = Duration::from_secs(120);
 
 impl TurnBudget<'_> {
     pub(in crate::turn) fn reserves(&self) -> bool {
@@ -24,36 +24,38 @@ impl TurnBudget<'_> {
 
     /// What a request of this size reserves. No token of a text is shorter than a byte. `None` without the setting.
     ///
-    /// `answer` replaces the seat's limit of an answer's tokens.
-    fn terms(&self, bytes: usize, answer: Option<u64>) -> Option<Terms> {
+    /// `answer_tokens` replaces the seat's limit of an answer's tokens.
+    fn terms(&self, bytes: usize, answer_tokens: Option<u64>) -> Option<Terms> {
         let role = self.company.roles.get(self.seat).filter(|_| self.reserves())?;
-        let most = answer
-            .or_else(|| self.company.answer_tokens_max(self.seat))
-            .unwrap_or(u64::MAX)
-            .saturating_add(bytes as u64);
-        let mut terms = Terms::new(Some(self.seat), most, self.caps);
-        terms.ttl = Duration::from_secs(self.company.provider(role)?.1.timeout_seconds) + SLACK;
+        let answer_tokens = answer_tokens.or_else(|| self.company.answer_tokens_max(self.seat));
+        let tokens_max = answer_tokens.unwrap_or(u64::MAX).saturating_add(bytes as u64);
+        let mut terms = Terms::new(Some(self.seat), tokens_max, self.caps);
+        let (_, provider) = self.company.provider(role)?;
+        terms.ttl = Duration::from_secs(provider.timeout_seconds) + RESERVATION_SLACK;
         Some(terms)
     }
 
     /// The refusal of a request that is above a ceiling by itself.
     pub(in crate::turn) fn never_fits(&self, bytes: usize) -> Result<Option<NoRoom>, AttemptStop> {
-        self.terms(bytes, None).map_or(Ok(None), |terms| Ok(terms.never_fits(&self.windows()?.0)))
+        let Some(terms) = self.terms(bytes, None) else { return Ok(None) };
+        let (windows, _) = self.windows()?;
+        Ok(terms.never_fits(&windows))
     }
 
-    /// Returns the tokens that it reserves, with the setting. A reservation that is still held was of a request that cost nothing.
-    pub(in crate::turn) async fn reserve(&self, bytes: usize, answer: Option<u64>) -> Result<Option<u64>, AttemptStop> {
-        let Some(terms) = self.terms(bytes, answer) else { return Ok(None) };
+    /// Reserves for a request, and returns the tokens. `None` if the seat does not reserve.
+    pub(in crate::turn) async fn reserve(
+        &self,
+        bytes: usize,
+        answer_tokens: Option<u64>,
+    ) -> Result<Option<u64>, AttemptStop> {
+        let Some(terms) = self.terms(bytes, answer_tokens) else { return Ok(None) };
+        // A reservation that is still held belongs to a request that cost nothing.
         self.settle(0).await?;
         let (windows, now) = self.windows()?;
-        let reserve = async { self.fleet_store.budgets().reserve(&terms, &windows, now).await };
+        let reserve = self.fleet_store.budgets().reserve(&terms, &windows, now);
         let reserve = Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), reserve));
-        match self
-            .env
-            .within(self.env.now() + failover::OVER_WITHIN, reserve)
-            .await
-            .map_err(|_| self.late("reserve"))??
-        {
+        let reserved = self.env.within(self.env.now() + failover::OVER_WITHIN, reserve).await;
+        match reserved.map_err(|_| self.timeout_error("reserve"))?? {
             Ok(reservation) => *self.reservation.lock() = Some(reservation),
             Err(NoRoom { shortage: Shortage::Spent, mut refused, tokens, .. }) => {
                 // The seat waits for a ceiling above this count.
@@ -67,10 +69,10 @@ impl TurnBudget<'_> {
 
     pub(super) async fn settle(&self, tokens: u64) -> Result<(), AttemptStop> {
         let Some(settlement) = self.settlement(tokens) else { return Ok(()) };
-        Ok(GoesOn(Some(settlement))
-            .within(self.env, failover::OVER_WITHIN)
-            .await
-            .ok_or_else(|| self.late("settle"))??)
+        match PendingCharge(Some(settlement)).wait(self.env, failover::OVER_WITHIN).await {
+            Some(settled) => Ok(settled?),
+            None => Err(self.timeout_error("settle").into()),
+        }
     }
 
     /// Settles without the turn. The engine logs a failure.
@@ -89,7 +91,7 @@ impl TurnBudget<'_> {
         Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), settle)))
     }
 
-    fn late(&self, op: &'static str) -> Error {
+    fn timeout_error(&self, op: &'static str) -> Error {
         Unknown::in_flight(op, self.seat, Cause::Timeout).into()
     }
 }

@@ -24,7 +24,7 @@ const WAIT_UNSTATED_MIN: Duration = Duration::from_millis(500);
 const WAIT_UNSTATED_MAX: Duration = Duration::from_secs(8);
 
 /// How long a limited request shows that the key is busy. It outlasts a wait that holds all requests.
-const BUSY_FOR: Duration = Duration::from_secs(120);
+const BUSY_DURATION: Duration = Duration::from_secs(120);
 
 /// A node tells the others this often that its requests are limited.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
@@ -40,16 +40,15 @@ const SMALL_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Default)]
 pub(crate) struct CircuitBreaker {
-    /// The failures since the last answer, without rate limits, and the time of the last one.
-    failures: Option<(u32, Instant)>,
+    failures: Option<FailureStreak>,
     open: Option<OpenCircuit>,
     /// It has a clone while a probe is under way.
     probe: Arc<()>,
     limits: Vec<StatedLimit>,
     /// The first rate limit since the last answer.
     limited_since: Option<Instant>,
-    /// The sizes and times of limited requests of messages. A later one replaces those that are not smaller.
-    limited: Vec<(usize, Instant)>,
+    /// The limited requests of messages. A later one replaces those that are not smaller.
+    limited: Vec<LimitedRequest>,
     /// Until when the earlier holds for large requests have used up their part of the time.
     holds_paid_at: Option<Instant>,
     /// What the other nodes have yet to hear, and when they last heard of a limit.
@@ -57,6 +56,25 @@ pub(crate) struct CircuitBreaker {
     noticed_at: Option<Instant>,
     /// The bytes of the largest request that was served.
     pub largest: usize,
+}
+
+/// The failures since the last answer, without rate limits.
+#[derive(Clone, Copy)]
+struct FailureStreak {
+    count: u32,
+    last_at: Instant,
+}
+
+/// A request that met a rate limit.
+struct LimitedRequest {
+    bytes: usize,
+    at: Instant,
+}
+
+impl LimitedRequest {
+    fn is_recent_and_below(&self, bytes: usize, now: Instant) -> bool {
+        self.bytes < bytes && now.since(self.at) < BUSY_DURATION
+    }
 }
 
 struct OpenCircuit {
@@ -89,31 +107,46 @@ impl StatedLimit {
     }
 }
 
+/// Orders the keys for a request, by its fields in their order. `None` is best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct KeyRank {
+    failed_at: Option<Instant>,
+    ready_at: Option<Instant>,
+}
+
 /// What a request may do.
 pub(crate) enum BreakerDecision {
+    /// It may leave.
     Closed,
-    /// It sends a probe, and keeps the guard until then. The number counts the failed probes.
-    Probe(Arc<()>, u32),
+    /// It must send a probe. No other request does while it keeps the guard.
+    Probe {
+        guard: Arc<()>,
+        failed_probes: u32,
+    },
     /// The first probe is under way.
     Undecided(NoAnswer),
     Open(NoAnswer),
+    /// It must wait this long for a rate limit.
     Limited(Duration, NoAnswer),
 }
 
 impl CircuitBreaker {
     pub(crate) fn admit(&mut self, bytes: usize, sent: Timestamp, now: Instant) -> BreakerDecision {
         if let Some(OpenCircuit { probe_at, failed_probes, cause, .. }) = &self.open {
-            return match Arc::strong_count(&self.probe) {
-                1 if now >= *probe_at => BreakerDecision::Probe(self.probe.clone(), *failed_probes),
-                2.. if *failed_probes == 0 => {
-                    BreakerDecision::Undecided(NoAnswer { owner: Owner::Outage, ..cause.clone() })
-                }
-                _ => BreakerDecision::Open(cause.clone()),
+            let is_probing = Arc::strong_count(&self.probe) > 1;
+            return if !is_probing && now >= *probe_at {
+                BreakerDecision::Probe { guard: self.probe.clone(), failed_probes: *failed_probes }
+            } else if is_probing && *failed_probes == 0 {
+                BreakerDecision::Undecided(NoAnswer { owner: Owner::Outage, ..cause.clone() })
+            } else {
+                BreakerDecision::Open(cause.clone())
             };
         }
         self.limits.retain(|limit| now < limit.ends);
-        if let Some(limit) = self.limits.iter_mut().filter(|it| it.bytes <= bytes).max_by_key(|it| it.ready) {
-            let oldest = *limit.oldest.insert(limit.oldest.unwrap_or(sent).min(sent));
+        if let Some(limit) = self.limits.iter_mut().filter(|limit| limit.bytes <= bytes).max_by_key(|limit| limit.ready)
+        {
+            let oldest = limit.oldest.map_or(sent, |oldest| oldest.min(sent));
+            limit.oldest = Some(oldest);
             let ready = if sent > oldest { limit.ready + limit.gap } else { limit.ready };
             if now < ready {
                 return BreakerDecision::Limited(ready.since(now), limit.cause.clone());
@@ -135,26 +168,26 @@ impl CircuitBreaker {
     /// Notes a failure. Returns whether it doubts the key: only a failed probe may cool that for the whole fleet.
     ///
     /// `sent` is when the request's message was sent, and `None` for a probe.
-    pub(crate) fn failed(&mut self, none: &NoAnswer, bytes: usize, sent: Option<Timestamp>, now: Instant) -> bool {
-        let failures = self.failures.map_or(1, |(count, _)| count.saturating_add(1));
-        let doubts_key = if none.is_rate_limit {
+    pub(crate) fn failed(&mut self, failure: &NoAnswer, bytes: usize, sent: Option<Timestamp>, now: Instant) -> bool {
+        let failures = self.failures.map_or(1, |streak| streak.count.saturating_add(1));
+        let doubts_key = if failure.is_rate_limit {
             let lasts = now.since(*self.limited_since.get_or_insert(now)) >= FLOOR;
-            (lasts || none.cools() && self.limits.is_empty()) && !self.is_oversized(bytes)
+            (lasts || (failure.cools() && self.limits.is_empty())) && !self.is_oversized(bytes)
         } else {
-            self.failures = Some((failures, now));
-            none.cools()
+            self.failures = Some(FailureStreak { count: failures, last_at: now });
+            failure.cools()
         };
-        if let Some(wait) = none.wait.or_else(|| none.is_rate_limit.then(|| self.unstated_wait(now))) {
+        if let Some(wait) = failure.wait.or_else(|| failure.is_rate_limit.then(|| self.unstated_wait(now))) {
             // A probe may be limited only because the refused request before it has used the tokens.
-            let holds_all = none.is_rate_limit && sent.is_some() && self.message_limited(bytes, wait, now);
+            let holds_all = failure.is_rate_limit && sent.is_some() && self.message_limited(bytes, wait, now);
             let held_from = if bytes > self.largest && !holds_all { bytes } else { 0 };
             self.limits.push(StatedLimit {
                 oldest: sent.filter(|_| holds_all),
-                ..StatedLimit::new(held_from, wait, none, now)
+                ..StatedLimit::new(held_from, wait, failure, now)
             });
         }
-        if doubts_key || none.owner == Owner::Outage && failures >= FAILURES_MAX {
-            self.trip(none, now);
+        if doubts_key || (failure.owner == Owner::Outage && failures >= FAILURES_MAX) {
+            self.trip(failure, now);
         }
         doubts_key
     }
@@ -167,14 +200,16 @@ impl CircuitBreaker {
             let notice = self.notice.insert(LimitNotice::default());
             notice.bytes = bytes;
             notice.hold_ms = holds_all.then_some(wait.as_millis() as u64);
-            self.noticed_at = if holds_all { self.noticed_at } else { Some(now) };
+            if !holds_all {
+                self.noticed_at = Some(now);
+            }
         }
         holds_all
     }
 
     fn note_limited(&mut self, bytes: usize, now: Instant) {
-        self.limited.retain(|(earlier, at)| *earlier < bytes && now.since(*at) < BUSY_FOR);
-        self.limited.push((bytes, now));
+        self.limited.retain(|earlier| earlier.is_recent_and_below(bytes, now));
+        self.limited.push(LimitedRequest { bytes, at: now });
     }
 
     /// Takes this wait from the time that holds may have, unless that is used up. A minute's limit never needs a longer one.
@@ -217,28 +252,28 @@ impl CircuitBreaker {
 
     /// Whether a smaller request was limited lately. Size then explains no rate limit.
     pub(crate) fn limits_smaller_than(&self, bytes: usize, now: Instant) -> bool {
-        self.limited.iter().any(|(smaller, at)| *smaller < bytes && now.since(*at) < BUSY_FOR)
+        self.limited.iter().any(|limited| limited.is_recent_and_below(bytes, now))
     }
 
     /// Lets no request pass before a probe has.
-    pub(crate) fn trip(&mut self, none: &NoAnswer, now: Instant) {
-        let probe_at = now + none.wait.filter(|_| none.owner == Owner::Outage).unwrap_or_default();
+    pub(crate) fn trip(&mut self, failure: &NoAnswer, now: Instant) {
+        let probe_at = now + failure.wait.filter(|_| failure.owner == Owner::Outage).unwrap_or_default();
         let open = self.open.get_or_insert_with(|| OpenCircuit {
             since: now,
             probe_at,
             failed_probes: 0,
-            cause: none.clone(),
+            cause: failure.clone(),
         });
         open.probe_at = open.probe_at.max(probe_at);
     }
 
-    pub(crate) fn probe_failed(&mut self, none: &NoAnswer, now: Instant) {
-        self.failures = Some((FAILURES_MAX, now));
+    pub(crate) fn probe_failed(&mut self, failure: &NoAnswer, now: Instant) {
+        self.failures = Some(FailureStreak { count: FAILURES_MAX, last_at: now });
         let Some(open) = &mut self.open else { return };
-        let pause = (now.since(open.since) / 4).min(if none.tokens > 0 { FLOOR } else { PROBE_INTERVAL_MAX });
-        open.probe_at = now + none.wait.unwrap_or_default().max(pause);
+        let pause = (now.since(open.since) / 4).min(if failure.tokens > 0 { FLOOR } else { PROBE_INTERVAL_MAX });
+        open.probe_at = now + failure.wait.unwrap_or_default().max(pause);
         open.failed_probes = open.failed_probes.saturating_add(1);
-        open.cause = none.clone();
+        open.cause = failure.clone();
     }
 
     pub(crate) fn cause(&self) -> Option<String> {
@@ -251,9 +286,9 @@ impl CircuitBreaker {
     }
 
     /// A request takes the key with the lowest rank. One that keeps failing comes last for a minute.
-    pub(crate) fn rank(&self, bytes: usize, now: Instant) -> (Option<Instant>, Option<Instant>) {
-        let failed = self.failures.filter(|(count, at)| *count > 1 && now.since(*at) < FLOOR).map(|(_, at)| at);
+    pub(crate) fn rank(&self, bytes: usize, now: Instant) -> KeyRank {
+        let recent_streak = self.failures.filter(|streak| streak.count > 1 && now.since(streak.last_at) < FLOOR);
         let ready = self.limits.iter().filter(|limit| limit.bytes <= bytes).map(|limit| limit.ready).max();
-        (failed, ready.filter(|ready| *ready > now))
+        KeyRank { failed_at: recent_streak.map(|streak| streak.last_at), ready_at: ready.filter(|ready| *ready > now) }
     }
 }

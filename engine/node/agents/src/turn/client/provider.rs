@@ -25,7 +25,7 @@ pub(crate) const PROBE_TOKENS_MAX: u64 = 16;
 const PATH: &str = "/chat/completions";
 
 /// The fields that providers refuse in a request without tools.
-const FOR_TOOLS: [&str; 2] = ["tool_choice", "parallel_tool_calls"];
+const TOOL_FIELDS: [&str; 2] = ["tool_choice", "parallel_tool_calls"];
 
 /// A provider as one seat uses it. It stays in memory, and has no printed form.
 pub(crate) struct SeatProvider {
@@ -36,7 +36,7 @@ pub(crate) struct SeatProvider {
     pub(super) headers: HeaderMap,
     /// At least one.
     pub keys: Vec<ProviderKey>,
-    pub(super) answer_within: Duration,
+    pub(super) answer_timeout: Duration,
     /// The model, with the `body` of the provider and of the role.
     fields: Map<String, Value>,
     /// False where a `body` removes `tool_choice`.
@@ -121,7 +121,7 @@ impl SeatProvider {
             url,
             headers,
             keys,
-            answer_within: Duration::from_secs(stated.timeout_seconds),
+            answer_timeout: Duration::from_secs(stated.timeout_seconds),
             fields,
             takes_tool_choice: tool_choice != Some(&Value::Null),
             secrets: Secrets::new(secrets),
@@ -137,7 +137,7 @@ impl SeatProvider {
     pub(crate) fn request(&self, messages: &[Value], tools: &[Value], is_last: bool) -> Bytes {
         let mut fields = self.fields.clone();
         if tools.is_empty() {
-            fields.retain(|name, _| !FOR_TOOLS.contains(&name.as_str()));
+            fields.retain(|name, _| !TOOL_FIELDS.contains(&name.as_str()));
         } else if is_last && self.takes_tool_choice {
             fields.insert("tool_choice".to_owned(), "none".into());
         }
@@ -151,7 +151,7 @@ impl SeatProvider {
     /// The cheapest request: without instructions or tools, and with a short answer. It names the seat that pays.
     pub(crate) fn probe(&self, seat: &str) -> Bytes {
         let mut fields = self.fields.clone();
-        fields.retain(|name, _| !FOR_TOOLS.contains(&name.as_str()) && name != "thinking");
+        fields.retain(|name, _| !TOOL_FIELDS.contains(&name.as_str()) && name != "thinking");
         for limit in ["max_tokens", "max_completion_tokens"] {
             fields.entry(limit).and_modify(|tokens| *tokens = PROBE_TOKENS_MAX.into());
         }
@@ -163,7 +163,7 @@ impl SeatProvider {
     }
 
     /// A text of the provider as one short line without secrets.
-    pub(super) fn shown(&self, text: &str) -> String {
+    pub(super) fn redacted(&self, text: &str) -> String {
         let text = self.secrets.redact(text.as_bytes(), ERROR_BYTES_MAX);
         let words = text.split(|letter: char| letter.is_whitespace() || letter.is_control());
         words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")
@@ -195,7 +195,9 @@ fn merge(fields: &mut Map<String, Value>, patch: &Map<String, Value>) {
                 merge(&mut inner, patch);
                 fields.insert(name.clone(), inner.into());
             }
-            _ => drop(fields.insert(name.clone(), value.clone())),
+            _ => {
+                fields.insert(name.clone(), value.clone());
+            }
         }
     }
 }

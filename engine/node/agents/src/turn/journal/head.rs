@@ -15,18 +15,18 @@ use super::{AttemptStop, TurnJournal};
 pub struct SharedHead {
     pub(super) known: Mutex<KnownHead>,
     /// Held during a request.
-    requests: tokio::sync::Mutex<()>,
+    request_lock: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
 pub(super) struct KnownHead {
     /// With the changes that are not stored yet. `None` until it is read.
     pub(super) head: Option<Box<Row<Head>>>,
-    /// How often the store has shown another head. What a journal decided before that no longer holds.
-    pub(super) reads: u64,
-    /// The number of the last change, and of the last one that is stored.
-    changes: u64,
-    stored: u64,
+    /// Grows whenever the store shows another head. What a journal decided in an earlier generation no longer holds.
+    pub(super) generation: u64,
+    /// Changes are numbered, so that a journal can tell whether the write of another one included its change.
+    last_change: u64,
+    last_stored_change: u64,
     /// The turns that an earlier holder wrote last, by id.
     pub(super) inherited: BTreeSet<String>,
     /// The turns that have a running attempt.
@@ -38,19 +38,19 @@ impl KnownHead {
         self.head.iter().flat_map(|head| &head.record.turns)
     }
 
-    /// Drops the changes that are not stored.
-    fn learn(&mut self, head: Option<Row<Head>>, token: u64) {
+    /// Begins a generation with the store's head, and drops the changes that are not stored. `token` is this holder's.
+    fn replace_head(&mut self, head: Option<Row<Head>>, token: u64) {
         let others = head.iter().filter(|head| head.record.token != token);
         self.inherited = others.flat_map(|head| &head.record.turns).map(|turn| turn.id.clone()).collect();
         self.head = head.map(Box::new);
-        self.reads += 1;
+        self.generation += 1;
     }
 
-    /// The head for a journal that began after this many reads.
-    fn current(&mut self, reads: u64, token: u64) -> Result<&mut Row<Head>, AttemptStop> {
+    /// The head, for a journal of this generation and a holder with this token.
+    fn current(&mut self, generation: u64, token: u64) -> Result<&mut Row<Head>, AttemptStop> {
         match &mut self.head {
             Some(head) if head.record.token > token => Err(AttemptStop::Fenced),
-            Some(head) if reads == self.reads => Ok(head),
+            Some(head) if generation == self.generation => Ok(head),
             Some(_) | None => Err(AttemptStop::Overtaken),
         }
     }
@@ -58,54 +58,58 @@ impl KnownHead {
 
 impl TurnJournal<'_> {
     /// Reads the head unless this holder knows it, and removes the entries that a dead process left.
-    pub async fn read(&mut self) -> Result<(), AttemptStop> {
-        let SharedHead { known, requests } = self.head;
+    pub async fn read_head(&mut self) -> Result<(), AttemptStop> {
+        let SharedHead { known, request_lock } = self.head;
         let seat = self.seat.handle();
-        let _alone = requests.lock().await;
+        let _one_request = request_lock.lock().await;
         if known.lock().head.is_none() {
             let mut head = self.fleet_store.inbox().journal(seat).await?;
             for ended in head.record.ended.clone() {
                 self.fleet_store.inbox().remove_entries(seat, &ended).await?;
                 head.record.set_ended(&ended, false);
             }
-            known.lock().learn(Some(head), self.seat.token());
+            known.lock().replace_head(Some(head), self.seat.token());
         }
-        self.reads = known.lock().reads;
+        self.head_generation = known.lock().generation;
         Ok(())
     }
 
     /// Stores a change of the head under this holder's token.
-    pub(super) async fn write(&self, change: impl FnOnce(&mut Head)) -> Result<(), AttemptStop> {
-        let SharedHead { known, requests } = self.head;
+    pub(super) async fn write_head(&self, change: impl FnOnce(&mut Head)) -> Result<(), AttemptStop> {
+        let SharedHead { known, request_lock } = self.head;
         let token = self.seat.token();
-        let own = {
+        // The change is applied before the wait for the lock, so that the next write takes it along.
+        let own_change = {
             let mut known = known.lock();
-            let head = &mut known.current(self.reads, token)?.record;
+            let head = &mut known.current(self.head_generation, token)?.record;
             head.token = token;
             change(head);
-            known.changes += 1;
-            known.changes
+            known.last_change += 1;
+            known.last_change
         };
-        let _alone = requests.lock().await;
-        let (Row { record: head, revision }, last) = {
+        let _one_request = request_lock.lock().await;
+        let last_included_change;
+        let Row { record: head, revision } = {
             let mut known = known.lock();
-            let is_stored = known.stored >= own;
-            let last = known.changes;
-            match known.current(self.reads, token)? {
-                _ if is_stored => return Ok(()),
-                head => (head.clone(), last),
+            let is_stored = known.last_stored_change >= own_change;
+            last_included_change = known.last_change;
+            let current = known.current(self.head_generation, token)?;
+            if is_stored {
+                return Ok(());
             }
+            current.clone()
         };
-        let set = || async { self.fleet_store.inbox().set_journal(&head, revision).await };
-        let stands = self.until_answered(set).await.inspect_err(|_| known.lock().learn(None, token))?;
+        let write = || self.fleet_store.inbox().set_journal(&head, revision);
+        // After an error, the head in memory has changes that the store lacks, so it must be read again.
+        let in_store = self.until_answered(write).await.inspect_err(|_| known.lock().replace_head(None, token))?;
         let mut known = known.lock();
-        let revision = stands.revision;
-        // After an unknown, the head that came first may be this very write.
-        if stands.record != head {
-            known.learn(Some(stands), token);
+        let revision = in_store.revision;
+        // After an unknown, the head that came first may be this very write. So only another content is a conflict.
+        if in_store.record != head {
+            known.replace_head(Some(in_store), token);
         }
-        known.current(self.reads, token)?.revision = revision;
-        known.stored = last;
+        known.current(self.head_generation, token)?.revision = revision;
+        known.last_stored_change = last_included_change;
         Ok(())
     }
 }

@@ -213,19 +213,20 @@ async fn place_is_free_before_the_charge_only_far_below_the_companys_ceiling() {
     let (fleet, provider, ada) = (Fleet::new(), model().await, seat("ada"));
     let mut company = company(&provider.url);
     company["budget"] = json!({"day": 1_000_000_000_000_u64});
-    let (node, places) = (fleet.node("n1", &company).await, Arc::new(TurnPermits::new(1)));
+    let (node, permits) = (fleet.node("n1", &company).await, Arc::new(TurnPermits::new(1)));
     let free = Arc::new(Mutex::new(None));
-    let (noted, watched) = (free.clone(), places.clone());
+    let (noted, watched) = (free.clone(), permits.clone());
     fleet.store.choose(move |call| {
         if call.verb == BucketVerb::Put && call.bucket.ends_with("budgets") {
-            *noted.lock() = Some(watched.permits.available_permits());
+            *noted.lock() = Some(watched.semaphore.available_permits());
         }
         Fault::None
     });
     let free_at_the_charge = async || {
         let (head, deliveries, spent) = (SharedHead::default(), &[delivery("say")], &mut AttemptCost::default());
         let journal = &mut TurnJournal::new(&fleet.env, &node.fleet_store, &node.waits, &ada, &head);
-        let pace = &AttemptPace::new(node.fleet_store.bursts().clone(), Some(places.take().await), true, true);
+        let options = PaceOptions { is_first_attempt: true, ends_in_burst: true };
+        let pace = &AttemptPace::new(node.fleet_store.bursts().clone(), Some(permits.take().await), options);
         let attempt = TurnAttempt { seat: &ada, conversation: None, deliveries, journal, spent, pace };
         assert!(Box::pin(node.turns.attempt(attempt)).await.is_ok());
         free.lock().take().unwrap()

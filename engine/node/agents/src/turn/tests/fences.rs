@@ -44,7 +44,7 @@ async fn open(journal: &mut TurnJournal<'_>) -> Result<(), AttemptStop> {
 }
 
 async fn resume(journal: &mut TurnJournal<'_>) {
-    journal.read().await.unwrap();
+    journal.read_head().await.unwrap();
     journal.find(&deliveries());
     let turn = journal.turn().unwrap().clone();
     journal.resume(turn).await.unwrap();
@@ -74,7 +74,7 @@ async fn holder_that_slept_through_the_next_ones_turn_opens_no_journal() {
     let fleet = Fleet::new();
     fleet.send(&["a"]).await;
     let (mut knows, mut knows_not) = (Holder::new(&fleet, 1).await, Holder::new(&fleet, 1).await);
-    knows.journal().read().await.unwrap();
+    knows.journal().read_head().await.unwrap();
     let mut new = Holder::new(&fleet, 2).await;
     open(&mut new.journal()).await.unwrap();
     new.journal().close(1).await.unwrap();
@@ -88,7 +88,7 @@ async fn new_holder_yields_to_what_an_earlier_one_did_late() {
     let fleet = Fleet::new();
     fleet.send(&["a"]).await;
     let (mut old, mut knows) = (Holder::new(&fleet, 1).await, Holder::new(&fleet, 2).await);
-    knows.journal().read().await.unwrap();
+    knows.journal().read_head().await.unwrap();
     open(&mut old.journal()).await.unwrap();
     for new in [&mut knows, &mut Holder::new(&fleet, 2).await] {
         assert!(matches!(open(&mut new.journal()).await, Err(AttemptStop::Overtaken)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 use coordproto::answer::Error;
 use crewlet_state::fleet_store::FleetStore;
 use crewlet_state::mail::channels;
-use crewlet_state::mail::post::{Found, announce, find, is_erased, subject};
+use crewlet_state::mail::post::{Found, announce, find, subject};
 use engine::env::Env;
 use engine::failover;
 use engine::slots::table::Row;
@@ -17,7 +17,7 @@ use nodeproto::record::journal::{self, Turn};
 use nodeproto::record::outcome::{End, Outcome};
 
 /// How long one call of [`erase_all`] begins further work.
-const ERASE_WITHIN: Duration = Duration::from_secs(10);
+const ERASE_TIME_MAX: Duration = Duration::from_secs(10);
 
 /// Drops a waiting delivery or a dead letter. Returns whether there was one. After an unknown, call it again.
 pub async fn discard(env: &Env, fleet_store: &FleetStore, seat: &str, id: &str, by: &str) -> Result<bool, Error> {
@@ -27,10 +27,12 @@ pub async fn discard(env: &Env, fleet_store: &FleetStore, seat: &str, id: &str, 
         Ok::<_, Error>((waiting.is_some() || dead.is_some()).then_some((waiting, dead)))
     };
     let (waiting, dead) = failover::confirm_absence(read).await?.unwrap_or_default();
-    let (parked, is_dead) = match (&waiting, &dead) {
+    let is_dead = dead.is_some();
+    // The turn whose journal was kept for a replay. A replayed delivery carries it too.
+    let parked = match (&waiting, &dead) {
         (None, None) => return Ok(false),
-        (_, Some(dead)) => (dead.record.turn.clone(), true),
-        (Some(waiting), None) => (waiting.record.turn.clone(), false),
+        (_, Some(dead)) => dead.record.turn.clone(),
+        (Some(waiting), None) => waiting.record.turn.clone(),
     };
     let open = open_turn(fleet_store, seat, id).await?;
     let mut outcome = match (&open, dead, &parked) {
@@ -66,7 +68,7 @@ pub async fn discard(env: &Env, fleet_store: &FleetStore, seat: &str, id: &str, 
 
 /// Erases a conversation with its waiting work and its replies. After an unknown or with `more`, call it again.
 pub async fn erase_all(env: &Env, fleet_store: &FleetStore, key: &ConversationKey) -> Result<Erased, Error> {
-    let until = env.now() + ERASE_WITHIN;
+    let deadline = env.now() + ERASE_TIME_MAX;
     let mut work = ErasedWork::default();
     // A turn may ask or answer during a scan, so the last scan must find nothing.
     while !work.more {
@@ -76,9 +78,11 @@ pub async fn erase_all(env: &Env, fleet_store: &FleetStore, key: &ConversationKe
             break;
         }
         for (seat, id) in letters.names {
-            work.deliveries +=
-                usize::from(Box::pin(failover::by_quorum(erase_one(env, fleet_store, key, &seat, &id))).await?);
-            work.more = env.now() >= until;
+            let was_there = Box::pin(failover::by_quorum(erase_one(env, fleet_store, key, &seat, &id))).await?;
+            if was_there {
+                work.deliveries += 1;
+            }
+            work.more = env.now() >= deadline;
             if work.more {
                 break;
             }
@@ -86,7 +90,7 @@ pub async fn erase_all(env: &Env, fleet_store: &FleetStore, key: &ConversationKe
     }
     if !work.more {
         let job = format!("erase {key}");
-        let revised = Box::pin(fleet_store.conversations().for_job(job).erase_outcomes(key, until)).await?;
+        let revised = Box::pin(fleet_store.conversations().for_job(job).erase_outcomes(key, deadline)).await?;
         work.outcomes = revised.changed;
         work.more = revised.more;
         work.unreadable += revised.unopened.len();
@@ -95,6 +99,8 @@ pub async fn erase_all(env: &Env, fleet_store: &FleetStore, key: &ConversationKe
     Ok(Erased { seats, all: Some(work) })
 }
 
+/// Erases one delivery, and returns whether the conversation had it.
+///
 /// Unlike a drop, it sends no answer to an asker, whose turn would begin a new history.
 async fn erase_one(
     env: &Env,
@@ -126,19 +132,6 @@ async fn erase_one(
         announce(fleet_store, &subject(seat), None).await;
     }
     Ok(true)
-}
-
-/// Stores a turn's outcome. A turn that ran during an erasure has written its history back, so this deletes it again.
-pub(super) async fn conclude(fleet_store: &FleetStore, seat: &str, id: &str, outcome: &Outcome) -> Result<(), Error> {
-    let is_stored = fleet_store.outcomes().conclude(seat, id, outcome).await?;
-    let Some(key) = outcome.conversation.as_ref().filter(|_| !is_stored) else { return Ok(()) };
-    Box::pin(async {
-        if is_erased(fleet_store, seat, id).await? {
-            fleet_store.histories().delete_current((seat, Some(key))).await?;
-        }
-        Ok(())
-    })
-    .await
 }
 
 /// The turn with a journal that works this delivery.

@@ -4,6 +4,19 @@
 //! Each node reports its state to one of them, the *placer*, which offers free seats and orders recalls. Its orders are
 //! advice: the seat's lease decides who holds it.
 //!
+//! A seat moves from one node to another in these steps:
+//!
+//! 1. A node below its share reports that it asks for seats (`reports`).
+//! 2. The placer compares its `map` of the holders with the shares (`plan`), and orders a node above its share to recall
+//!    seats (`placer`).
+//! 3. That node [asks the work to stop](Workload::recall). It keeps renewing the lease until the work has stopped, and then
+//!    releases it (`releases`).
+//! 4. It reports the seat as returned, with the revision of the release. The placer offers the seat to the node that asks.
+//! 5. That node claims the lease, gets a higher fencing token, and [starts the work](Workload::start) (`claims`).
+//!
+//! A dead node skips steps 2 and 3, and reports nothing. The placer frees its seats when a `sweep` no longer finds its
+//! presence, or when one of its `listings` shows that their leases have ended.
+//!
 //! One loop owns the state. It runs every request in the background and reacts to the result, so a slow store never
 //! blocks it. A [`Workload`] says what a held seat does.
 //!
@@ -50,6 +63,7 @@ use super::keeper::Lease;
 use super::{Coordination, Error};
 use crate::broadcast::BroadcastMessage;
 use crate::env::{Env, Instant};
+use crate::lease::Tenure;
 use crate::store::Store;
 
 /// How often the balancer checks for silent peers.
@@ -187,9 +201,9 @@ pub struct Balancer<S: Store, W: Workload<S>> {
     hints: HintSchedule,
     catalog: Option<OwnCatalog>,
     /// `None` while this node has no presence.
-    life: Option<PresenceTenure>,
-    /// From when this node asks for seats.
-    asks_from: Instant,
+    presence: Option<PresenceTenure>,
+    /// The end of the wait after a start or a withdrawal.
+    asks_for_seats_from: Instant,
     /// The nodes that have a presence record, and when the store last returned them.
     present_nodes: BTreeSet<String>,
     names_read_at: Option<Instant>,
@@ -214,14 +228,15 @@ pub struct Balancer<S: Store, W: Workload<S>> {
 /// A held seat, with what the workload keeps for it.
 struct HeldSeat<H> {
     /// The number of its claim. A later claim has a higher one.
-    number: u64,
-    lease: crate::lease::Tenure,
+    claim_number: u64,
+    tenure: Tenure,
     state: H,
 }
 
 /// The result of one piece of background work.
 enum BackgroundResult {
-    Names(Result<BTreeSet<String>, Error>),
+    /// The reply to a sweep.
+    PresentNodes(Result<BTreeSet<String>, Error>),
     /// A listing for the placer of this term.
     Seats {
         term: u64,
@@ -229,6 +244,7 @@ enum BackgroundResult {
     },
     /// Every claim of a burst has sent its answer.
     BurstEnded,
+    /// The work of a seat has stopped, and its lease is released or lost.
     Ended {
         seat: String,
         ended: WorkEnd,
@@ -265,8 +281,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             placer: None,
             hints: HintSchedule::default(),
             catalog: catalog.map(OwnCatalog::new),
-            life: None,
-            asks_from: now,
+            presence: None,
+            asks_for_seats_from: now,
             present_nodes: BTreeSet::new(),
             names_read_at: None,
             resting: BTreeMap::new(),
@@ -293,16 +309,16 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if self.asks_for_seats() != self.reports.has_asked {
             self.report_at(self.env.now());
         }
-        self.hand_over();
+        self.resign_after_handover();
         let wake_at = self.wake_at();
         let to_placer = OptionFuture::from(self.placer.as_mut().map(|placer| placer.reports.next()));
         tokio::select! {
-            Some(event) = self.background.next() => {
-                self.react(event);
+            Some(result) = self.background.next() => {
+                self.take_background_result(result);
                 BalancerEvent::Reacted
             }
             Some((seat, answer)) = self.answers.receiver.recv() => {
-                self.claimed(seat, answer);
+                self.take_claim_answer(seat, answer);
                 BalancerEvent::Reacted
             }
             () = self.env.sleep_until(wake_at) => self.wake(),
@@ -319,11 +335,12 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             self.placer.as_ref().and_then(|placer| placer.plan_at),
             self.placer.as_ref().and_then(|placer| placer.announce_at),
             (!self.is_sweeping).then_some(self.sweep_at),
-            (self.env.now() < self.asks_from).then_some(self.asks_from),
+            (self.env.now() < self.asks_for_seats_from).then_some(self.asks_for_seats_from),
         ];
         timers.into_iter().flatten().fold(self.tick_at.min(self.regular_sweep_at), Instant::min)
     }
 
+    /// Runs the timers that are due.
     fn wake(&mut self) -> BalancerEvent {
         let now = self.env.now();
         let is_due = |timer: Option<Instant>| timer.is_some_and(|at| at <= now);
@@ -379,12 +396,12 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
     }
 
-    fn react(&mut self, event: BackgroundResult) {
-        match event {
-            BackgroundResult::Names(names) => self.found_names(names),
-            BackgroundResult::Seats { term, listed } => self.found_seats(term, listed),
+    fn take_background_result(&mut self, result: BackgroundResult) {
+        match result {
+            BackgroundResult::PresentNodes(names) => self.take_present_nodes(names),
+            BackgroundResult::Seats { term, listed } => self.take_listed_seats(term, listed),
             BackgroundResult::BurstEnded => {}
-            BackgroundResult::Ended { seat, ended } => self.ended(seat, ended),
+            BackgroundResult::Ended { seat, ended } => self.take_work_end(seat, ended),
             BackgroundResult::Sent => self.messages_in_flight -= 1,
             BackgroundResult::ToSelf(message) => self.hear(message),
             BackgroundResult::HintsStored(stored) => self.stored_hints(stored),
@@ -400,9 +417,10 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Sets whether this node takes seats. A withdrawn node keeps only those that no other node can take.
     pub fn set_withdrawn(&mut self, is_withdrawn: bool) {
-        if std::mem::replace(&mut self.is_withdrawn, is_withdrawn) != is_withdrawn {
+        if self.is_withdrawn != is_withdrawn {
+            self.is_withdrawn = is_withdrawn;
             let now = self.env.now();
-            self.asks_from = now + SETTLE_TIME;
+            self.asks_for_seats_from = now + SETTLE_TIME;
             self.return_queued();
             self.report_at(now);
         }
@@ -432,8 +450,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     /// Lets a leaving placer resign once it has placed its own seats. Its successor would need a listing for them.
-    fn hand_over(&mut self) {
-        let Some(placer) = self.placer.as_ref().filter(|_| self.has_returned_all()) else { return };
+    fn resign_after_handover(&mut self) {
+        let Some(placer) = &self.placer else { return };
+        if !self.has_returned_all() {
+            return;
+        }
         let now = self.env.now();
         if !placer.is_at_work() || now >= *self.handover_ends.get_or_insert(now + HANDOVER_TIME) {
             self.resign();

@@ -1,4 +1,4 @@
-//! When the keeper renews a lease.
+//! When the keeper renews a lease. A *beat* is a recurring time at which the leases of one burst are renewed together.
 //!
 //! Uses [`crate::bursts`]. Tests: `tests/src/cases/coordination.rs`, `lease_bound.rs`, and `engine/tests/engine/renewals.rs`.
 
@@ -10,14 +10,14 @@ use crate::env::Instant;
 use crate::lease::Tenure;
 
 /// How often a lease is renewed within its TTL.
-const BEATS: u32 = 3;
+const RENEWALS_PER_TTL: u32 = 3;
 
 /// A presence with bound seats and a shorter TTL than this is renewed at least this often, so that it outlasts two elections.
 const SHORT_TTL: Duration = Duration::from_secs(30);
-const SHORT_BEAT: Duration = Duration::from_secs(3);
+const SHORT_TTL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How many bound seats of a process are renewed together.
-const BURST: u64 = 512;
+const BOUND_SEATS_PER_BURST: u64 = 512;
 
 /// How many unbound seats fill a group, and the most groups. Each group's burst makes the keeper check all leases.
 const GROUP_SEATS: usize = 128;
@@ -35,6 +35,7 @@ pub(super) struct RenewalGroups([usize; GROUPS_MAX]);
 impl RenewalGroups {
     /// Adds a seat to the first group with room, or else to the smallest.
     pub(super) fn join(&mut self) -> u8 {
+        // All groups with room compare as equal, so the first of them wins.
         let (group, seats) =
             (0..).zip(&mut self.0).min_by_key(|(_, seats)| (**seats).max(GROUP_SEATS - 1)).expect("there are groups");
         *seats += 1;
@@ -66,31 +67,34 @@ impl RenewalSchedule {
         &self,
         id: u64,
         group: Option<u8>,
-        lease: &Tenure,
+        tenure: &Tenure,
         ttl: Duration,
         sent: Instant,
         now: Instant,
     ) -> Instant {
-        if let Some(seat_ttl) = lease.seat_ttl() {
+        if let Some(seat_ttl) = tenure.seat_ttl() {
             // The owner is random, so the bursts of a fleet that started together still spread over the interval.
-            let drawn = BuildHasherDefault::<DefaultHasher>::default().hash_one((lease.owner(), id / BURST));
-            let phase = (seat_ttl / BEATS).mul_f64(drawn as f64 / u64::MAX as f64);
-            return after(self.first + phase, seat_ttl / BEATS, sent);
+            let hash =
+                BuildHasherDefault::<DefaultHasher>::default().hash_one((tenure.owner(), id / BOUND_SEATS_PER_BURST));
+            let phase = (seat_ttl / RENEWALS_PER_TTL).mul_f64(hash as f64 / u64::MAX as f64);
+            return next_beat(self.first + phase, seat_ttl / RENEWALS_PER_TTL, sent);
         }
-        if lease.has_seats() {
-            let interval = if ttl < SHORT_TTL { SHORT_BEAT.min(ttl / BEATS) } else { ttl / BEATS };
+        if tenure.has_seats() {
+            let interval =
+                if ttl < SHORT_TTL { SHORT_TTL_INTERVAL.min(ttl / RENEWALS_PER_TTL) } else { ttl / RENEWALS_PER_TTL };
             return now + self.bursts.align((sent + interval).since(now));
         }
         // Each further group halves one of the widest gaps.
-        let phase = ttl / BEATS * u32::from(group.unwrap_or(0).reverse_bits()) / 256;
-        after(self.first + phase, ttl / BEATS, sent)
+        let phase = ttl / RENEWALS_PER_TTL * u32::from(group.unwrap_or(0).reverse_bits()) / 256;
+        next_beat(self.first + phase, ttl / RENEWALS_PER_TTL, sent)
     }
 }
 
 /// The first beat that is at least a quarter of the interval after `at`. A lease that was just granted needs no renewal.
-fn after(first: Instant, interval: Duration, at: Instant) -> Instant {
+fn next_beat(first: Instant, interval: Duration, at: Instant) -> Instant {
     let from = at + interval / 4;
     let interval = interval.as_nanos().max(1);
+    // At most one of these is above zero: the time since the last beat, or the time until the next if `first` is ahead.
     let since = from.since(first).as_nanos() % interval;
     let until = first.since(from).as_nanos() % interval;
     let wait = if since > 0 { interval - since } else { until };

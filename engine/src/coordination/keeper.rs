@@ -94,7 +94,7 @@ impl<S: Store> Clone for LeaseKeeper<S> {
     }
 }
 
-/// What the keeper's task shares with the handles.
+/// What the keeper's task shares with the keeper's clones and its leases.
 struct KeeperShared<S: Store> {
     env: Env,
     leases: Leases<S>,
@@ -124,30 +124,38 @@ struct RenewalTable {
     names: ReservedNames,
 }
 
+/// Why the renewals of a lease stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaseEndCause {
+    Release,
+    /// The metrics count it.
+    Loss,
+}
+
 impl RenewalTable {
-    /// Stops the renewals of a lease, and tells its holder that it has ended. The metrics count it if it `is_loss`.
+    /// Stops the renewals of a lease, and tells its holder that it has ended.
     /// Returns whether this call ended it without a loss.
-    fn end(&mut self, id: u64, is_loss: bool) -> bool {
+    fn end(&mut self, id: u64, cause: LeaseEndCause) -> bool {
         let Some(entry) = self.leases.remove(&id) else { return false };
         if let Some(group) = entry.group {
             self.groups.leave(group);
         }
-        if is_loss {
-            self.count_loss(&entry.handle);
-            self.names.note_loss(&entry.handle);
+        if cause == LeaseEndCause::Loss {
+            self.count_loss(&entry.tenure);
+            self.names.note_loss(&entry.tenure);
         }
-        if entry.handle.has_seats() {
+        if entry.tenure.has_seats() {
             // This is a presence, and its bound seats are lost with it. End the tenure, so that a later claim cannot
             // continue it.
-            entry.handle.end();
-            let ended = self.leases.iter().filter(|(_, seat)| seat.handle.presence().is_some_and(Tenure::is_over));
+            entry.tenure.end();
+            let ended = self.leases.iter().filter(|(_, seat)| seat.tenure.presence().is_some_and(Tenure::is_over));
             let seat_ids = Vec::from_iter(ended.map(|(id, _)| *id));
             for seat_id in seat_ids {
-                self.end(seat_id, true);
+                self.end(seat_id, LeaseEndCause::Loss);
             }
         }
         entry.lost.send_replace(true);
-        !is_loss
+        cause == LeaseEndCause::Release
     }
 
     /// Makes the presence due whenever a group of seats is due.
@@ -158,7 +166,7 @@ impl RenewalTable {
         let is_due = |entry: &KeptLease| entry.group.is_some() && is_planned(entry) && entry.due <= now;
         if self.groups.are_spread() && self.leases.values().any(is_due) {
             let is_presence =
-                |entry: &KeptLease| entry.handle.resource().class() == "node" && !entry.handle.has_seats();
+                |entry: &KeptLease| entry.tenure.resource().class() == "node" && !entry.tenure.has_seats();
             let ungrouped = self.leases.values_mut().filter(|entry| entry.group.is_none() && is_planned(entry));
             for presence in ungrouped.filter(|entry| is_presence(entry)) {
                 presence.due = presence.due.min(now);
@@ -166,8 +174,8 @@ impl RenewalTable {
         }
     }
 
-    fn count_loss(&mut self, handle: &Tenure) {
-        self.lost.lock()[class_index(handle.resource().class())] += 1;
+    fn count_loss(&mut self, tenure: &Tenure) {
+        self.lost.lock()[class_index(tenure.resource().class())] += 1;
     }
 }
 
@@ -175,7 +183,7 @@ impl RenewalTable {
 struct KeptLease {
     /// The group of an unbound seat, whose seats are renewed in one burst.
     group: Option<u8>,
-    handle: Tenure,
+    tenure: Tenure,
     ttl: Duration,
     /// When the next renewal is due.
     due: Instant,
@@ -216,18 +224,18 @@ impl LeaseCheck {
     /// Decides about one lease. It makes the renewal due at once if a clock has jumped.
     fn verdict(&mut self, entry: &mut KeptLease, env: &Env) -> LeaseVerdict {
         let now = self.now;
-        let handle = &entry.handle;
+        let tenure = &entry.tenure;
         // The keeper watches a presence's deadline for its seats, whose holders may sleep until a later time.
-        let presence_ends = handle.has_seats().then(|| handle.good_until());
+        let presence_ends = tenure.has_seats().then(|| tenure.good_until());
         // A bound seat needs its presence. And if the bucket's age was lowered, the broker deletes the seat's record
         // before its holder stops.
-        let is_unsupported = handle.presence().is_some_and(Tenure::is_over) || handle.seat_ttl() > self.seat_ttl;
+        let is_unsupported = tenure.presence().is_some_and(Tenure::is_over) || tenure.seat_ttl() > self.seat_ttl;
         // A jump of the leader's clock may have deleted a bound seat's record. The placer then waits only a lease TTL,
         // so a renewal must confirm the seat within half of that.
-        let unconfirmed_jump = self.clock_jumped.filter(|seen| handle.presence().is_some() && handle.written() < *seen);
+        let unconfirmed_jump = self.clock_jumped.filter(|seen| tenure.presence().is_some() && tenure.written() < *seen);
         let jump_ends = unconfirmed_jump.map(|seen| seen + self.lease_ttl / 2);
         // A renewal has found the lease lost. Its holder must not wait for the rest of the burst to learn that.
-        let is_lost = entry.under_way && handle.is_over();
+        let is_lost = entry.under_way && tenure.is_over();
         if is_lost || is_unsupported || presence_ends.or(jump_ends).is_some_and(|ends| ends <= now) {
             return LeaseVerdict::Lost;
         }
@@ -236,7 +244,7 @@ impl LeaseCheck {
         }
 
         // After a suspension, the lease ends earlier by the wall clock than by the monotonic one.
-        match (handle.earlier_bound(now, self.wall), entry.overdue_at) {
+        match (tenure.earlier_bound(now, self.wall), entry.overdue_at) {
             (Some(bound), Some(overdue_at)) if bound.max(overdue_at) <= now => return LeaseVerdict::Lost,
             (Some(bound), Some(overdue_at)) => self.check_again_by(bound.max(overdue_at)),
             // The planned renewal would come too late.
@@ -250,7 +258,7 @@ impl LeaseCheck {
         if unconfirmed_jump.is_some() && !entry.is_retry {
             entry.due = entry.due.min(now);
         }
-        let is_doubtful = handle.own_state(env) == LeaseState::Doubtful;
+        let is_doubtful = tenure.own_state(env) == LeaseState::Doubtful;
         if entry.due <= now || is_doubtful {
             return LeaseVerdict::Renew { is_doubtful };
         }
@@ -337,9 +345,9 @@ impl<S: Store> LeaseKeeper<S> {
         keepers.push(self.shared.clone());
         let mut held = ByClass::default();
         for keeper in keepers {
-            for KeptLease { handle, .. } in keeper.table.lock().leases.values() {
-                let is_held = matches!(handle.state(&keeper.env), LeaseState::Valid { .. });
-                held[class_index(handle.resource().class())] += u64::from(is_held);
+            for KeptLease { tenure, .. } in keeper.table.lock().leases.values() {
+                let is_held = matches!(tenure.state(&keeper.env), LeaseState::Valid { .. });
+                held[class_index(tenure.resource().class())] += u64::from(is_held);
             }
         }
         let lost = *self.shared.table.lock().lost.lock();
@@ -347,17 +355,17 @@ impl<S: Store> LeaseKeeper<S> {
     }
 
     /// Renews this lease from now on.
-    pub fn keep(&self, handle: Tenure, ttl: Duration) -> Lease<S> {
+    pub fn keep(&self, tenure: Tenure, ttl: Duration) -> Lease<S> {
         let (lost, is_lost) = watch::channel(false);
         let mut table = self.shared.table.lock();
         table.last_id += 1;
         let id = table.last_id;
-        let is_seat = handle.resource().class() == "seat";
+        let is_seat = tenure.resource().class() == "seat";
         let group = (self.shared.beats.has_groups && is_seat).then(|| table.groups.join());
-        let due = self.shared.beats.next(id, group, &handle, ttl, handle.confirmed(), self.shared.env.now());
+        let due = self.shared.beats.next(id, group, &tenure, ttl, tenure.confirmed(), self.shared.env.now());
         let entry = KeptLease {
             group,
-            handle: handle.clone(),
+            tenure: tenure.clone(),
             ttl,
             due,
             is_retry: false,
@@ -372,7 +380,7 @@ impl<S: Store> LeaseKeeper<S> {
         if is_sooner {
             self.shared.due_sooner.notify_one();
         }
-        Lease::new(self.clone(), id, handle, is_lost)
+        Lease::new(self.clone(), id, tenure, is_lost)
     }
 
     /// Makes the renewals that are due, and then stops like a killed process. Every lease is lost, and expires after
@@ -415,13 +423,12 @@ impl<S: Store> KeeperShared<S> {
                 LeaseVerdict::Lost => lost_ids.push(*id),
                 LeaseVerdict::Renew { is_doubtful } => {
                     entry.under_way = true;
-                    entry
-                        .overdue_at
-                        .get_or_insert(now + if is_doubtful { CLOCK_JUMP_CONFIRM_TIMEOUT } else { RETRY_DELAY_MAX });
+                    let confirm_timeout = if is_doubtful { CLOCK_JUMP_CONFIRM_TIMEOUT } else { RETRY_DELAY_MAX };
+                    entry.overdue_at.get_or_insert(now + confirm_timeout);
                     renewals.push(DueRenewal {
                         id: *id,
                         group: entry.group,
-                        lease: entry.handle.clone(),
+                        lease: entry.tenure.clone(),
                         at: entry.due.min(now),
                         is_retry: entry.is_retry,
                         ttl: entry.ttl,
@@ -431,7 +438,7 @@ impl<S: Store> KeeperShared<S> {
             }
         }
         for id in lost_ids {
-            table.end(id, true);
+            table.end(id, LeaseEndCause::Loss);
         }
         table.checks_at = Some(check.next_check);
         drop(table);
@@ -456,16 +463,16 @@ impl<S: Store> KeeperShared<S> {
         if let Some(observer) = &*self.observer.lock() {
             let _gone = observer.send(RenewalBurst { renewals: due.clone(), sent, results });
         }
-        let handles: Vec<Tenure> = due.iter().map(|due| due.lease.clone()).collect();
+        let tenures: Vec<Tenure> = due.iter().map(|due| due.lease.clone()).collect();
         let under_way = self.table.lock().leases.values().filter(|entry| entry.under_way).count();
         let wait_max = if under_way <= LONG_WAITS_MAX { wait_max } else { Duration::ZERO };
         // The burst's results arrive together. So its wait must end before any of its leases is due again or expires.
         let limit =
             |due: &DueRenewal| if due.is_doubtful { sent } else { due.lease.good_until().min(sent + due.ttl / 3) };
         let reply_by = due.iter().map(limit).fold(sent + wait_max, Instant::min);
-        let (renewals, cost) = CostMeter::measure(self.leases.renew_all_through_election(&handles, reply_by)).await;
+        let (renewals, cost) = CostMeter::measure(self.leases.renew_all_through_election(&tenures, reply_by)).await;
         // Each renewal is one request. Additional requests count for the first renewal.
-        let mut extra_requests = cost.requests.saturating_sub(handles.len() as u64);
+        let mut extra_requests = cost.requests.saturating_sub(tenures.len() as u64);
         // Retries with the same delay share one time. They stay one burst, which the brokers store with one sync.
         let mut retry_at = HashMap::new();
         let now = self.env.now();
@@ -495,10 +502,15 @@ impl<S: Store> KeeperShared<S> {
                         table.groups.leave(group);
                     }
                 }
-                _ => _ = table.end(due.id, true),
+                // The lease is lost, or its holder has ended it meanwhile.
+                (None, _) | (_, None) => {
+                    table.end(due.id, LeaseEndCause::Loss);
+                }
             }
-            BurstRenewal { renewal, requests: 1 + std::mem::take(&mut extra_requests), next }
+            let requests = 1 + std::mem::take(&mut extra_requests);
+            BurstRenewal { renewal, requests, next }
         });
+        // Collecting runs the closure above, so it is needed even without an observer.
         let _unobserved = answered.send(results.collect());
     }
 }
@@ -555,8 +567,8 @@ mod tests {
         let keeper = LeaseKeeper::start(env.clone(), leases.clone(), env.now(), None);
         let keep = async |name: &str, ttl: Duration| {
             let claim = leases.claim(&LeaseRequest::new(Resource::parse(name).unwrap(), "n1:a", ttl)).await.unwrap();
-            let LeaseClaim::Held(handle) = claim else { panic!("it is free") };
-            let lease = keeper.keep(handle, ttl);
+            let LeaseClaim::Held(tenure) = claim else { panic!("it is free") };
+            let lease = keeper.keep(tenure, ttl);
             env.sleep(CLOCK_CHECK_INTERVAL / 100).await;
             (lease, keeper.shared.table.lock().checks_at.unwrap())
         };

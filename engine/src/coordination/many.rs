@@ -51,12 +51,12 @@ impl<S: Store> Coordination<S> {
         requests: Vec<Request>,
     ) -> Vec<Result<Acquire<S>, Error>> {
         let mut answers = Vec::with_capacity(requests.len());
-        Box::pin(self.acquire_each(presence, requests, |place, answer| answers.push((place, answer)))).await;
-        answers.sort_unstable_by_key(|(place, _)| *place);
+        Box::pin(self.acquire_each(presence, requests, |index, answer| answers.push((index, answer)))).await;
+        answers.sort_unstable_by_key(|(index, _)| *index);
         answers.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    /// As [`Coordination::acquire_all`]. `answered` gets each answer as soon as it is known, with its request's place.
+    /// As [`Coordination::acquire_all`]. `answered` gets each answer as soon as it is known, with its request's index.
     pub(super) async fn acquire_each(
         &self,
         presence: Option<&Tenure>,
@@ -64,19 +64,20 @@ impl<S: Store> Coordination<S> {
         mut answered: impl FnMut(usize, Result<Acquire<S>, Error>),
     ) {
         let mut valid = Vec::with_capacity(requests.len());
-        let mut places_of_valid = Vec::with_capacity(requests.len());
-        for (place, request) in requests.into_iter().enumerate() {
+        let mut indexes_of_valid = Vec::with_capacity(requests.len());
+        for (index, request) in requests.into_iter().enumerate() {
             match self.terms_of(request) {
                 Ok(terms) => {
                     valid.push(terms);
-                    places_of_valid.push(place);
+                    indexes_of_valid.push(index);
                 }
-                Err(bad_name) => answered(place, Err(bad_name.into())),
+                Err(bad_name) => answered(index, Err(bad_name.into())),
             }
         }
         let claim = |terms| self.claim_and_keep(presence, terms);
-        let pass_on =
-            |place: usize, answer: Result<_, _>| answered(places_of_valid[place], answer.map_err(Error::from));
+        let pass_on = |among_valid: usize, answer: Result<_, _>| {
+            answered(indexes_of_valid[among_valid], answer.map_err(Error::from))
+        };
         self.0.leases.claim_in_bursts(&valid, claim, pass_on).await;
     }
 }

@@ -16,8 +16,8 @@ use crate::slots::ledger::ChargeIds;
 use crate::store::{NewestVersion, Store};
 
 /// How long a repeat waits for an attempt that is under way, and how often it looks.
-const RESULT_WITHIN: Duration = Duration::from_secs(2);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const RESULT_WAIT_MAX: Duration = Duration::from_secs(2);
+const RESULT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a request with an id has neither a yes nor a no.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -72,38 +72,46 @@ impl<S: Store> Coordination<S> {
         count: impl Future<Output = Result<ChargeProgress, E>> + Send + 'static,
         is_in_doubt: fn(&E) -> bool,
     ) -> Result<ChargeProgress, E> {
-        let this = self.clone();
+        let coordination = self.clone();
         let asked_id = id.clone();
         let (reply, replied) = oneshot::channel();
         self.env().detach(failover::wait(self.env(), async move {
-            let mut own = None;
-            let is_stored = match this.take_id(&ids, &id, &record, &mut own).await {
-                Ok(Some(earlier)) => return drop(reply.send(repeat(&id, earlier, &record).map_err(E::from))),
-                Err(Error::BadArgument(error)) => return drop(reply.send(Err(IdError::from(error).into()))),
+            let mut own_version = None;
+            let is_stored = match coordination.take_id(&ids, &id, &record, &mut own_version).await {
+                Ok(Some(earlier)) => {
+                    let _caller_may_be_gone = reply.send(answer_repeat(&id, earlier, &record).map_err(E::from));
+                    return;
+                }
+                Err(Error::BadArgument(error)) => {
+                    let _caller_may_be_gone = reply.send(Err(IdError::from(error).into()));
+                    return;
+                }
                 Err(Error::Unknown(unknown)) => {
                     // Without the record, nothing is known of earlier attempts.
                     drop(reply.send(Err(IdError::InDoubt(unknown.clone().after(Landing::InFlight)).into())));
+                    // A write in doubt may have taken the id. It must be freed, because nothing was counted.
                     record.progress = ChargeProgress::Void;
-                    unknown.landing == Landing::Settled || this.store_result(&ids, &id, &record, None).await
+                    unknown.landing == Landing::Settled || coordination.store_result(&ids, &id, &record, None).await
                 }
                 Ok(None) => {
-                    let counted = failover::wait_until(Some(this.env().now() + SETTLE_WITHIN), count).await;
+                    let counted = failover::wait_until(Some(coordination.env().now() + SETTLE_WITHIN), count).await;
                     record.progress = match &counted {
                         Ok(progress) => progress.clone(),
                         Err(error) if is_in_doubt(error) => ChargeProgress::InDoubt,
                         Err(_) => ChargeProgress::Void,
                     };
                     // The record comes first, so that a repeat after the reply finds the result.
-                    let is_stored = failover::wait_until(None, this.store_result(&ids, &id, &record, own)).await;
+                    let is_stored =
+                        failover::wait_until(None, coordination.store_result(&ids, &id, &record, own_version)).await;
                     drop(reply.send(counted));
                     is_stored
                 }
             };
             if !is_stored {
-                this.keep_storing(&ids, &id, &record).await;
+                coordination.keep_storing(&ids, &id, &record).await;
             }
         }));
-        self.in_time(&asked_id, replied).await?
+        self.wait_for_reply(&asked_id, replied).await?
     }
 
     pub(super) fn env(&self) -> &crate::env::Env {
@@ -111,7 +119,7 @@ impl<S: Store> Coordination<S> {
     }
 
     /// The reply of a task that goes on without its caller.
-    pub(super) async fn in_time<T>(&self, id: &str, replied: oneshot::Receiver<T>) -> Result<T, IdError> {
+    pub(super) async fn wait_for_reply<T>(&self, id: &str, replied: oneshot::Receiver<T>) -> Result<T, IdError> {
         let cause = match self.env().within(self.env().now() + failover::OVER_WITHIN, replied).await {
             Ok(Ok(reply)) => return Ok(reply),
             // The process shuts down.
@@ -127,15 +135,15 @@ impl<S: Store> Coordination<S> {
         ids: &ChargeIds<S::Bucket>,
         id: &str,
         record: &ChargeRecord,
-        own: &mut Option<NewestVersion>,
+        own_version: &mut Option<NewestVersion>,
     ) -> Result<Option<ChargeRecord>, Error> {
-        let until = self.env().now() + self.allow_for_distance(RESULT_WITHIN, 8);
+        let until = self.env().now() + self.allow_for_distance(RESULT_WAIT_MAX, 8);
         loop {
-            match Box::pin(ids.note_charge_over(id, record, own)).await? {
+            match Box::pin(ids.note_charge_over(id, record, own_version)).await? {
                 Some(earlier) if earlier.progress == ChargeProgress::Begun && self.env().now() < until => {}
                 found => return Ok(found),
             }
-            self.env().sleep(LOOK_EVERY).await;
+            self.env().sleep(RESULT_POLL_INTERVAL).await;
         }
     }
 
@@ -145,18 +153,18 @@ impl<S: Store> Coordination<S> {
         ids: &ChargeIds<S::Bucket>,
         id: &str,
         record: &ChargeRecord,
-        mut own: Option<NewestVersion>,
+        mut own_version: Option<NewestVersion>,
     ) -> bool {
-        let Err(error) = Box::pin(ids.note_charge_over(id, record, &mut own)).await else { return true };
+        let Err(error) = Box::pin(ids.note_charge_over(id, record, &mut own_version)).await else { return true };
         tracing::debug!(%error, "charge_result_unanswered");
         false
     }
 
     async fn keep_storing(&self, ids: &ChargeIds<S::Bucket>, id: &str, record: &ChargeRecord) {
-        let mut retry = Backoff::default();
+        let mut backoff = Backoff::default();
         let until = self.env().now() + SETTLE_WITHIN;
         while self.env().now() < until {
-            retry.wait(self.env()).await;
+            backoff.wait(self.env()).await;
             if self.store_result(ids, id, record, None).await {
                 return;
             }
@@ -166,7 +174,7 @@ impl<S: Store> Coordination<S> {
 }
 
 /// The answer to a request whose id an earlier attempt has.
-pub(super) fn repeat(id: &str, earlier: ChargeRecord, asked: &ChargeRecord) -> Result<ChargeProgress, IdError> {
+pub(super) fn answer_repeat(id: &str, earlier: ChargeRecord, asked: &ChargeRecord) -> Result<ChargeProgress, IdError> {
     if (&earlier.seat, earlier.tokens) != (&asked.seat, asked.tokens) {
         return Err(IdError::Reused);
     }

@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use tokio::sync::oneshot;
 
 use super::Coordination;
-use super::once::{IdError, SETTLE_WITHIN, repeat};
+use super::once::{IdError, SETTLE_WITHIN, answer_repeat};
 use crate::failover;
 use crate::slots::budgets::{Budgets, NoRoom, Reservation, Terms, outliving};
 use crate::slots::ledger::ChargeIds;
@@ -96,15 +96,19 @@ impl<S: Store> ReservationsById<S> {
                 // The tokens are held, so they need their id, or their end, also without the caller.
                 env.detach(failover::wait_until(until, async move {
                     let noted = Box::pin(ids.note_charge_over(&own_id, &own, &mut None)).await;
-                    if !matches!(noted, Ok(None) | Err(Error::Unknown(Unknown { landing: Landing::InFlight, .. }))) {
+                    let may_have_id =
+                        matches!(noted, Ok(None) | Err(Error::Unknown(Unknown { landing: Landing::InFlight, .. })));
+                    if !may_have_id {
+                        // No request can settle a reservation without an id, so its tokens are freed now.
                         let _logged = Box::pin(budgets.settle(reservation, 0, &windows, now)).await;
                     }
                     drop(reply.send(noted.map(|earlier| earlier.unwrap_or(own))));
                 }));
-                self.coordination.in_time(id, replied).await??
+                self.coordination.wait_for_reply(id, replied).await??
             }
         };
-        Ok(Ok(hold(id, terms.tokens, &repeat(id, earlier, &record)?)?))
+        let progress = answer_repeat(id, earlier, &record)?;
+        Ok(Ok(hold_of(id, terms.tokens, &progress)?))
     }
 
     /// See [`Coordination::settle`].
@@ -132,14 +136,16 @@ impl<S: Store> ReservationsById<S> {
         let Some(ChargeRecord { seat, tokens: reserved, progress, .. }) = self.find(&id).await? else {
             return Ok(None);
         };
-        let hold = hold(&id, reserved, &progress)?;
+        let hold = hold_of(&id, reserved, &progress)?;
         let record = self.attempt(ReservationStage::Settle, seat.clone(), tokens);
         let ReservationsById { coordination, budgets, ids } = self;
         let settle = async move {
             Box::pin(budgets.settle(Reservation { seat, hold }, tokens, &windows, now)).await?;
             Ok(ChargeProgress::Settled)
         };
-        coordination.count_once_among::<IdError>(ids, (id, record), settle, |_| true).await.map(|_| Some(hold))
+        let is_in_doubt = |_: &IdError| true;
+        coordination.count_once_among(ids, (id, record), settle, is_in_doubt).await?;
+        Ok(Some(hold))
     }
 
     fn attempt(&self, stage: ReservationStage, seat: Option<String>, tokens: u64) -> ChargeRecord {
@@ -154,7 +160,7 @@ impl<S: Store> ReservationsById<S> {
     }
 }
 
-fn hold(id: &str, tokens: u64, progress: &ChargeProgress) -> Result<TokenHold, Error> {
+fn hold_of(id: &str, tokens: u64, progress: &ChargeProgress) -> Result<TokenHold, Error> {
     match progress {
         ChargeProgress::Reserved(due) => Ok(TokenHold::stored(tokens, *due)),
         _ => Err(Unknown::settled("read reservation", id, Cause::Undecodable("it holds no tokens".into())).into()),

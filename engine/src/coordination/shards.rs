@@ -1,7 +1,9 @@
 //! Shares named shards among the processes of a group, each as a lease with a fencing token.
 //!
 //! A group is a fleet of its own below a prefix of the bucket `duties`, and a shard is a seat there.
-//! Uses the [`balancer`](super::balancer).
+//! `member` runs the [`balancer`](super::balancer), whose header has the steps of a move. `shard` keeps each granted lease
+//! until its worker drops it, and `waiting` passes the grants to the program.
+//!
 //! Tests: `engine/tests/engine/shards.rs`, `loadgen shards`.
 
 mod member;

@@ -110,7 +110,7 @@ struct ClaimAnswer<S: Store> {
 impl<S: Store> ClaimAnswer<S> {
     fn token(&self) -> Option<u64> {
         match &self.claim {
-            LeaseClaim::Held(lease) => Some(lease.epoch()),
+            LeaseClaim::Held(tenure) => Some(tenure.epoch()),
             LeaseClaim::Refused(_) => None,
         }
     }
@@ -134,9 +134,9 @@ impl<S: Store> Coordination<S> {
                 is_stopping: &|| false,
             };
             match wait.run().await {
-                Ok(ClaimAnswer { claim: LeaseClaim::Held(handle), reserved: Some(mut reserved) }) => {
-                    reserved.listening = self.0.queues.held_here(terms.resource.name(), handle.epoch());
-                    return Ok(self.keep(handle, terms.ttl, reserved));
+                Ok(ClaimAnswer { claim: LeaseClaim::Held(tenure), reserved: Some(mut reserved) }) => {
+                    reserved.listening = self.0.queues.held_here(terms.resource.name(), tenure.epoch());
+                    return Ok(self.keep(tenure, terms.ttl, reserved));
                 }
                 Ok(_) => {}
                 Err(WaitError::Store(error)) => return Err(error),
@@ -167,10 +167,10 @@ impl<S: Store> WaitingRequest<'_, S> {
         let mut outage = Outage::default();
         // A client that repeats a request may hold the lease already. It must not line up behind the waiters for its
         // own lease.
-        let lines_up = self.env().now() < self.until
+        let joins_at_once = self.env().now() < self.until
             && self.queues().has_waiters(name)
             && (self.mode == ClaimMode::Reserved || !self.leases().delegated().names_owner(self.terms).await?);
-        let waiter = if lines_up && let Ok(waiter) = join() {
+        let waiter = if joins_at_once && let Ok(waiter) = join() {
             waiter
         } else {
             match self.claim(None).await {
@@ -284,8 +284,8 @@ impl<S: Store> WaitingRequest<'_, S> {
     async fn claim_outside_line(&self) -> Result<LeaseClaim, Error> {
         let leases = self.leases();
         let resource = &self.terms.resource;
-        let known = leases.known_release(resource).map_or(0, |release| release.token);
-        if let Some(release) = self.queues().take_release(resource.name(), known).await {
+        let known_token = leases.known_release(resource).map_or(0, |release| release.token);
+        if let Some(release) = self.queues().take_release(resource.name(), known_token).await {
             leases.expect_release(resource, release);
         }
         leases.claim_as(self.terms, self.mode).await
@@ -330,12 +330,12 @@ impl<S: Store> WaitingRequest<'_, S> {
 pub(super) async fn release<S: Store>(
     queues: &Queues,
     leases: &Leases<S>,
-    lease: &Tenure,
+    tenure: &Tenure,
     mut free_name: impl FnMut(),
 ) -> Result<ReleaseAnswer, Unknown> {
-    let name = lease.resource().name();
+    let name = tenure.resource().name();
     let mut handover = HandoverResult::Unknown;
-    let release = match queues.offer(name, lease.last_version()) {
+    let release = match queues.offer(name, tenure.last_version()) {
         Some(offer) => {
             let offer = async {
                 // Only then, because an `acquire` in this process would replace the ended tenure ahead of the line.
@@ -345,18 +345,18 @@ pub(super) async fn release<S: Store>(
                 handover = offer.await;
                 handover
             };
-            leases.hand_over(lease, offer).await?
+            leases.hand_over(tenure, offer).await?
         }
         None => {
             if queues.listens_for(name) {
-                queues.tell(name, &WaiterNotice::Releasing(lease.epoch())).await;
+                queues.tell(name, &WaiterNotice::Releasing(tenure.epoch())).await;
             }
-            leases.release(lease).await?
+            leases.release(tenure).await?
         }
     };
     free_name();
     if handover != HandoverResult::Stored {
-        queues.tell(name, &WaiterNotice::Released(lease.epoch(), leases.known_release(lease.resource()))).await;
+        queues.tell(name, &WaiterNotice::Released(tenure.epoch(), leases.known_release(tenure.resource()))).await;
     }
     Ok(release)
 }

@@ -39,7 +39,7 @@ pub const CHECK_LIFETIME: Duration = Duration::from_secs(1);
 /// A claim starts the next check when the last one is this old. The rest of its lifetime is for the reply.
 const CHECK_INTERVAL: Duration = Duration::from_millis(700);
 
-const OP: &str = "open base";
+const OPERATION: &str = "open base";
 
 /// The base of one bucket, as this process knows it.
 pub(super) struct TokenBase<B> {
@@ -183,7 +183,7 @@ impl<B: Bucket> TokenBase<B> {
         let opening = self.open_unless(0, decides).await?;
         if !decides(&opening) {
             let cause = Cause::Stale { answered: opening.ceiling, known: base.saturating_add(revision) };
-            return Err(Unknown::settled(OP, self.key.as_str(), cause));
+            return Err(Unknown::settled(OPERATION, self.key.as_str(), cause));
         }
         Ok(opening.base == base)
     }
@@ -194,10 +194,10 @@ impl<B: Bucket> TokenBase<B> {
         let is_due = |opening: &BaseOpening| now.since(opening.checked.at) >= CHECK_INTERVAL && self.lasts(opening);
         let Some(opening) = self.opening_if(is_due) else { return };
         let Ok(under_way) = self.check_lock.clone().try_lock_owned() else { return };
-        let this = self.clone();
+        let base = self.clone();
         // The claim that starts it is usually granted before its end, and the next claims need its result.
         self.env().detach(Priority::Renewal.run(async move {
-            if let Err(unknown) = this.check(opening).await {
+            if let Err(unknown) = base.check(opening).await {
                 tracing::debug!(%unknown, "token_base_unchecked");
             }
             drop(under_way);
@@ -242,13 +242,13 @@ impl<B: Bucket> TokenBase<B> {
         let by = self.bucket.deadline();
         // Boxed, because few claims come here.
         Box::pin(async {
-            let turn = self.env().within(by, self.opening_lock.lock()).await;
-            let _turn = turn.map_err(|_| self.unknown(Cause::Timeout))?;
+            let locked = self.env().within(by, self.opening_lock.lock()).await;
+            let _one_opening = locked.map_err(|_| self.unknown(Cause::Timeout))?;
             if let Some(opening) = self.opening_if(&is_enough) {
                 return Ok(opening);
             }
             let opened = Priority::Renewal.run(self.open(base_min, by)).await;
-            let opening = opened.map_err(|unknown| unknown.during(OP, self.key.as_str()))?;
+            let opening = opened.map_err(|unknown| unknown.during(OPERATION, self.key.as_str()))?;
             *self.last_opening.lock() = Some(opening.clone());
             Ok(opening)
         })
@@ -354,7 +354,7 @@ impl<B: Bucket> TokenBase<B> {
     }
 
     fn unknown(&self, cause: Cause) -> Unknown {
-        Unknown::settled(OP, self.key.as_str(), cause)
+        Unknown::settled(OPERATION, self.key.as_str(), cause)
     }
 }
 

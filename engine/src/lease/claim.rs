@@ -65,7 +65,7 @@ pub enum Refusal {
     Held {
         /// The holder.
         by: String,
-        /// Its epoch. `None` if another task of this process holds or claims the lease.
+        /// Its fencing token. `None` if another task of this process holds or claims the lease.
         epoch: Option<u64>,
     },
 }
@@ -91,7 +91,7 @@ pub(crate) struct OfferAnswer {
 impl<S: Store> Leases<S> {
     /// Claims a resource.
     ///
-    /// A repeated claim by the holder returns the same epoch with a new deadline. Dropping the future early rolls back
+    /// A repeated claim by the holder returns the same fencing token with a new deadline. Dropping the future early rolls back
     /// its write. A [bound seat](Leases::claim_under) is refused to its holder too.
     ///
     /// # Errors
@@ -219,7 +219,8 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
                 }
                 Err(bad_argument) => return Err(bad_argument),
             }
-            if !std::mem::take(&mut self.expects_progress) || inner.env.now() >= deadline {
+            let expects_progress = std::mem::take(&mut self.expects_progress);
+            if !expects_progress || inner.env.now() >= deadline {
                 conflicts += 1;
             }
             if conflicts == ROUNDS {
@@ -253,7 +254,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
             RoundStart::Expecting(ExpectedRecord::NoRecord) => ReplacedVersion::ABSENT,
             RoundStart::Expecting(ExpectedRecord::Free(version)) if self.base.vouches_for(version).await? => {
                 self.learnt_under = version.base;
-                ReplacedVersion { revision: version.revision, epoch: Some(version.token) }
+                ReplacedVersion { revision: version.revision, token: Some(version.token) }
             }
             start => match Box::pin(self.admit(start)).await? {
                 ClaimAdmission::Replaces(predecessor) => predecessor,
@@ -272,9 +273,11 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         let env = &self.inner.env;
         let base = match predecessor {
             ReplacedVersion::ABSENT => self.base.current().await?,
-            ReplacedVersion { revision, epoch } => self.base.above(revision, epoch).await?,
+            ReplacedVersion { revision, token } => self.base.above(revision, token).await?,
         };
-        if std::mem::replace(&mut self.learnt_under, base) != base && predecessor != ReplacedVersion::ABSENT {
+        let has_base_changed = self.learnt_under != base;
+        self.learnt_under = base;
+        if has_base_changed && predecessor != ReplacedVersion::ABSENT {
             // The bucket may have lost that version, and given its revision to a live lease.
             return Ok(RoundOutcome::Retry(RoundStart::READING));
         }
@@ -282,6 +285,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
 
         let sent = SendTime::now(env);
         let record = self.rollback.begin_write(predecessor);
+        // The token follows from the revision of this write, so the record can only name its base.
         record.epoch = None;
         record.base = Some(base);
         record.acquired_at = Some(sent.wall);
@@ -304,6 +308,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         if !self.base.confirms(base, revision).await? || env.now() >= sent.at + self.terms.ttl {
             return Ok(RoundOutcome::Retry(RoundStart::READING));
         }
+        // Every later write of the tenure stores the token itself.
         let record = &mut self.rollback.record;
         record.epoch = Some(token);
         record.base = None;
@@ -311,8 +316,8 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         Ok(self.grant(token, LastWrite { ttl: self.terms.ttl, restarts, revision, value, sent, next_sent: None, base }))
     }
 
-    fn is_offered(&self, ReplacedVersion { revision, epoch }: ReplacedVersion) -> bool {
-        self.offer.is_some_and(|offer| offer.revision == revision && Some(offer.token) == epoch)
+    fn is_offered(&self, version: ReplacedVersion) -> bool {
+        self.offer.is_some_and(|offer| offer.revision == version.revision && Some(offer.token) == version.token)
     }
 
     /// How often the store has gone back to an older copy.
@@ -336,13 +341,13 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
     }
 
     /// Ends the claim with a held lease.
-    fn grant(&self, epoch: u64, write: LastWrite) -> RoundOutcome {
+    fn grant(&self, token: u64, write: LastWrite) -> RoundOutcome {
         let LeaseRequest { resource, owner, .. } = self.terms;
-        let lease = match self.mode {
-            ClaimMode::Own | ClaimMode::Reserved => self.inner.tenures.hold(resource, owner, epoch, write),
-            ClaimMode::Delegated => Tenure::new(resource, owner, epoch, write),
+        let tenure = match self.mode {
+            ClaimMode::Own | ClaimMode::Reserved => self.inner.tenures.hold(resource, owner, token, write),
+            ClaimMode::Delegated => Tenure::new(resource, owner, token, write),
         };
-        RoundOutcome::Done(LeaseClaim::Held(lease))
+        RoundOutcome::Done(LeaseClaim::Held(tenure))
     }
 }
 

@@ -79,7 +79,9 @@ impl<B: Bucket> LeasesInner<B> {
             Err(Unknown { cause: Cause::NoResponders, .. }) => false,
             Err(unknown) => return Err(unknown),
         };
-        self.crowded.0.lock().extend(is_crowded.then(|| filter.as_str().to_owned()));
+        if is_crowded {
+            self.crowded.0.lock().insert(filter.as_str().to_owned());
+        }
         Ok(is_crowded)
     }
 

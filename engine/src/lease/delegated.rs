@@ -100,7 +100,7 @@ impl<S: Store> DelegatedLeases<'_, S> {
         Ok(record.owner.as_deref() == Some(&*terms.owner))
     }
 
-    /// Gives the tenure at `epoch` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one is over.
+    /// Gives the tenure with this `token` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one is over.
     ///
     /// It takes two requests. It also reads the broker's clock near the deadline, or without a recent listing or
     /// [`Leases::names`].
@@ -110,39 +110,39 @@ impl<S: Store> DelegatedLeases<'_, S> {
     pub async fn renew(
         &self,
         resource: &Resource,
-        epoch: u64,
+        token: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         let renewed = async {
-            let renewed = Box::pin(self.0.inner.act(TenureAction::Renew, resource, epoch, is_holder)).await;
+            let renewed = Box::pin(self.0.inner.act(TenureAction::Renew, resource, token, is_holder)).await;
             renewed.map_err(|error| error.during("renew", resource.name()))
         };
         self.0.counted(LeaseOperation::Renew, Priority::Renewal.run(renewed)).no_if(Result::is_err).await
     }
 
-    /// Ends the tenure at `epoch`, if `is_holder` accepts its owner and its TTL.
+    /// Ends the tenure with this `token`, if `is_holder` accepts its owner and its TTL.
     ///
     /// # Errors
     /// A seat or a presence; or unknown. The lease then ends at its deadline.
     pub async fn release(
         &self,
         resource: &Resource,
-        epoch: u64,
+        token: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         let released = async {
-            let released = Box::pin(self.0.inner.act(TenureAction::Release, resource, epoch, is_holder)).await;
+            let released = Box::pin(self.0.inner.act(TenureAction::Release, resource, token, is_holder)).await;
             released.map_err(|error| error.during("release", resource.name()))
         };
         self.0.counted(LeaseOperation::Release, released).no_if(Result::is_err).await
     }
 
-    /// Bars the renewals of the tenure at `epoch`, and returns about how long it still lasts. Its last grant stays good.
+    /// Bars the renewals of the tenure with this `token`, and returns about how long it still lasts. Its last grant stays good.
     ///
     /// # Errors
     /// A seat or a presence; or unknown. A repeat is safe.
-    pub async fn bar(&self, resource: &Resource, epoch: u64) -> Result<Result<Duration, CurrentHolder>, Error> {
-        let barred = Box::pin(self.0.inner.act(TenureAction::Bar, resource, epoch, |_, _| true)).await;
+    pub async fn bar(&self, resource: &Resource, token: u64) -> Result<Result<Duration, CurrentHolder>, Error> {
+        let barred = Box::pin(self.0.inner.act(TenureAction::Bar, resource, token, |_, _| true)).await;
         Ok(barred.map_err(|error| error.during("bar", resource.name()))?.map(|grant| grant.lasts))
     }
 }
@@ -155,30 +155,32 @@ pub(crate) fn check(resource: &Resource) -> Result<(), BadArgument> {
 }
 
 impl<B: Bucket> LeasesInner<B> {
+    /// Reads the record, and writes the action over it if it belongs to this tenure and this holder.
     pub(super) async fn act(
         &self,
-        act: TenureAction,
+        action: TenureAction,
         resource: &Resource,
-        epoch: u64,
+        token: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         check(resource)?;
         let base = self.base(resource).last_known();
         let mut found = self.duties.get(resource.key()).await?;
+        // Whether `found` is known not to be a stale read. Only then may the holder hear that it has lost the lease.
         let mut is_current = false;
         for round in 0..ROUNDS {
             let record = found.as_ref().map(LeaseRecord::of).transpose();
             let record = record.map_err(|cause| Unknown::settled("read", resource.name(), cause))?.flatten();
             // Tokens only grow, so a record that has reached this one is not from before the tenure.
-            is_current |= record.as_ref().is_some_and(|record| record.epoch >= Some(epoch));
-            let own = record.filter(|record| record.epoch == Some(epoch)).and_then(|record| {
+            is_current |= record.as_ref().is_some_and(|record| record.epoch >= Some(token));
+            let own = record.filter(|record| record.epoch == Some(token)).and_then(|record| {
                 let owner = record.owner.clone().filter(|owner| is_holder(owner, record.ttl()))?;
                 // An `is_holder` that compares only a part of the owner must not renew past a bar.
-                (act != TenureAction::Renew || !record.is_barred()).then_some((owner, record))
+                (action != TenureAction::Renew || !record.is_barred()).then_some((owner, record))
             });
             let (Some((owner, record)), Some(&KeyVersion { revision, written, .. })) = (own, found.as_ref()) else {
                 if is_current {
-                    return Ok(Err(self.occupant(resource, found).await?));
+                    return Ok(Err(self.current_holder(resource, found).await?));
                 }
                 found = self.by_quorum(resource).await?;
                 is_current = true;
@@ -187,11 +189,11 @@ impl<B: Bucket> LeasesInner<B> {
             let is_live = self.may_be_live(resource.class(), &record, revision, written).await?;
             let ttl = record.ttl();
             let mut lasts = lasts(ttl);
-            let version_at = |revision| KnownVersion { revision, token: epoch, base };
-            let next = if is_live && act == TenureAction::Renew {
+            let version_at = |revision| KnownVersion { revision, token, base };
+            let next = if is_live && action == TenureAction::Renew {
                 // A new claim id marks this write, and keeps the rollback of any claim away from the record.
                 LeaseRecord { claim: Some(format!("{:016x}", self.env.random())), ..record }
-            } else if is_live && act == TenureAction::Bar {
+            } else if is_live && action == TenureAction::Bar {
                 let was_barred = record.is_barred();
                 let clock = self.clock_of(resource.class()).await?;
                 let barred = record.barred(self.deadlines_of(resource.class()).age_ms((revision, written), clock));
@@ -199,7 +201,7 @@ impl<B: Bucket> LeasesInner<B> {
                 if was_barred {
                     return Ok(Ok(DelegatedGrant {
                         owner,
-                        epoch,
+                        epoch: token,
                         sent: self.env.now(),
                         lasts,
                         ttl,
@@ -213,12 +215,10 @@ impl<B: Bucket> LeasesInner<B> {
             };
             let value = next.encode();
             let sent = self.env.now();
-            let stored = match self
-                .duties
-                .put(resource.key(), WriteContent::Value(value.clone()), ExpectedRevision::At(revision))
-                .await?
-            {
+            let write = WriteContent::Value(value.clone());
+            let stored = match self.duties.put(resource.key(), write, ExpectedRevision::At(revision)).await? {
                 PutAnswer::Stored(stored) => stored,
+                // A deposed leader can refuse a write that the new leader stores.
                 PutAnswer::Conflict(Some(other)) if other.value.as_ref() == Some(&value) => other.revision,
                 PutAnswer::Conflict(other) => {
                     is_current = other.is_some();
@@ -232,7 +232,7 @@ impl<B: Bucket> LeasesInner<B> {
                 self.expect(resource, ExpectedRecord::Free(version));
             }
             return Ok(if is_live {
-                Ok(DelegatedGrant { owner, epoch, sent, lasts, ttl, version })
+                Ok(DelegatedGrant { owner, epoch: token, sent, lasts, ttl, version })
             } else {
                 Err(CurrentHolder::default())
             });
@@ -268,13 +268,12 @@ impl<B: Bucket> LeasesInner<B> {
         Ok(found.into_iter().next().map(|(_, version)| version))
     }
 
-    async fn occupant(&self, resource: &Resource, found: Option<KeyVersion>) -> Result<CurrentHolder, Unknown> {
-        let live = self
-            .evaluate_record(resource, found, None)
-            .await?
-            .filter(|found| found.live)
-            .and_then(|found| found.record);
-        Ok(live
-            .map_or_else(CurrentHolder::default, |record| CurrentHolder { owner: record.owner, epoch: record.epoch }))
+    async fn current_holder(&self, resource: &Resource, found: Option<KeyVersion>) -> Result<CurrentHolder, Unknown> {
+        let found = self.evaluate_record(resource, found, None).await?;
+        let live_record = found.filter(|found| found.live).and_then(|found| found.record);
+        Ok(match live_record {
+            Some(record) => CurrentHolder { owner: record.owner, epoch: record.epoch },
+            None => CurrentHolder::default(),
+        })
     }
 }

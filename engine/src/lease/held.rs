@@ -1,6 +1,6 @@
 //! A holder's state of its lease, and how long it may act on it.
 //!
-//! All handles to one tenure share one state, so that none writes an older record back.
+//! All clones of one [`Tenure`] share one state, so that none writes an older record back.
 //!
 //! A holder stops a little before the broker deletes the record. A later renewal could reach a member that has already
 //! deleted its copy, and a listing would then miss a live node.
@@ -30,16 +30,16 @@ const EXPIRY_MARGIN_MAX: Duration = Duration::from_millis(500);
 /// How many resources a process remembers its last tenure of. At the limit it forgets those that it does not hold.
 const REMEMBERED_RESOURCES_MAX: usize = 50_000;
 
-/// A lease that this process holds. Clones share its state.
+/// One holder's time with a lease, from its claim to its end, under one fencing token. Clones share its state.
 #[derive(Clone, Debug)]
 pub struct Tenure(pub(super) Arc<TenureState>);
 
-/// What all handles to one tenure share.
+/// What all clones of one tenure share.
 #[derive(Debug)]
 pub(super) struct TenureState {
     pub(super) resource: Resource,
     pub(super) owner: Arc<str>,
-    pub(super) epoch: u64,
+    pub(super) token: u64,
     last: Mutex<LastWrite>,
     is_over: AtomicBool,
     /// Of a seat: the presence under which it was claimed.
@@ -58,7 +58,7 @@ pub(super) struct LastWrite {
     /// How often the store had gone back to an older copy by then. Two revisions are comparable only if this is equal.
     pub(super) restarts: u64,
     pub(super) revision: u64,
-    /// The record, always with its epoch. A renewal without changes sends these bytes.
+    /// The record, always with its fencing token. A renewal without changes sends these bytes.
     pub(super) value: Bytes,
     pub(super) sent: SendTime,
     /// When the first write over this revision was sent, while no such write is known to be stored.
@@ -121,12 +121,12 @@ pub enum LeaseState {
 }
 
 impl Tenure {
-    /// A tenure that shares its state with no other handle yet.
-    pub(super) fn new(resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Tenure {
+    /// A tenure that shares its state with no other clone yet.
+    pub(super) fn new(resource: &Resource, owner: &Arc<str>, token: u64, write: LastWrite) -> Tenure {
         Tenure(Arc::new(TenureState {
             resource: resource.clone(),
             owner: owner.clone(),
-            epoch,
+            token,
             last: Mutex::new(write),
             is_over: AtomicBool::new(false),
             binding: OnceLock::new(),
@@ -147,7 +147,7 @@ impl Tenure {
 
     /// The fencing token.
     pub fn epoch(&self) -> u64 {
-        self.0.epoch
+        self.0.token
     }
 
     /// The holder's own bound on the monotonic clock: when the last successful request was sent, plus the TTL, less a
@@ -222,10 +222,11 @@ impl Tenure {
     pub(crate) fn earlier_bound(&self, now: Instant, wall: Timestamp) -> Option<Instant> {
         let last = self.0.last.lock();
         let by_wall = Duration::try_from(last.sent.wall.duration_until(wall)).unwrap_or_default();
-        (by_wall > now.since(last.sent.at) + EXPIRY_MARGIN_MAX / 5).then(|| now + last.lasts().saturating_sub(by_wall))
+        let is_wall_ahead = by_wall > now.since(last.sent.at) + EXPIRY_MARGIN_MAX / 5;
+        is_wall_ahead.then(|| now + last.lasts().saturating_sub(by_wall))
     }
 
-    /// Ends the tenure for every handle. A later claim of the same owner gets a new token.
+    /// Ends the tenure for all of its clones. A later claim of the same owner gets a new token.
     pub(crate) fn end(&self) {
         self.0.is_over.store(true, Ordering::SeqCst);
         if let Some(binding) = self.0.binding.get() {
@@ -258,7 +259,7 @@ impl Tenure {
 }
 
 impl Drop for Tenure {
-    /// Frees the record's bytes when the tenure has ended, and only one other handle is left. That is the handle in
+    /// Frees the record's bytes when the tenure has ended, and only one other clone is left. That is the clone in
     /// `LastTenures`, or a caller's if a later tenure has replaced it there.
     fn drop(&mut self) {
         if self.is_over() && Arc::strong_count(&self.0) == 2 {
@@ -285,17 +286,17 @@ pub(super) enum TenureStanding {
 }
 
 impl LastTenures {
-    /// Returns the lease for a write that gave `owner` the resource at `epoch`. Handles to the same tenure share its
-    /// state.
-    pub(super) fn hold(&self, resource: &Resource, owner: &Arc<str>, epoch: u64, write: LastWrite) -> Tenure {
+    /// Returns the lease for a write that gave `owner` the resource with this token. Every claim of the same tenure
+    /// shares one state.
+    pub(super) fn hold(&self, resource: &Resource, owner: &Arc<str>, token: u64, write: LastWrite) -> Tenure {
         let mut resources = self.by_name.lock();
         if let Some(lease) = resources.get(resource.name())
-            && (lease.epoch(), lease.owner()) == (epoch, owner)
+            && (lease.epoch(), lease.owner()) == (token, owner)
         {
             lease.note_stored(write);
             return lease.clone();
         }
-        let lease = Tenure::new(resource, owner, epoch, write);
+        let lease = Tenure::new(resource, owner, token, write);
         // Forgetting reads every resource, so a process that holds most of them must not try it at each claim.
         if resources.len() >= REMEMBERED_RESOURCES_MAX.max(2 * self.len_after_pruning.load(Ordering::Relaxed)) {
             resources.retain(|_, lease| Arc::strong_count(&lease.0) > 1);

@@ -41,6 +41,7 @@ impl<S: Store> Leases<S> {
         let filter = inner.filter(KeyFilter::one_segment());
         let listing = bucket.list(&filter, &ReadConsistency::Leader, inner.env.now() + LIST_WITHIN).await;
         let mut entries = listing.map_err(|unknown| unknown.during("hints", bucket.name()))?.entries;
+        // If two records name a seat, the later one wins.
         entries.sort_unstable_by_key(|(_, version)| version.revision);
 
         let mut records = Vec::new();
@@ -80,7 +81,8 @@ struct ListedHints {
 async fn purge<B: Bucket>(bucket: B, records: Vec<ListedHints>) {
     for ListedHints { key, revision, .. } in records {
         if let Err(unknown) = purge_revision(&bucket, &key, revision).await {
-            return tracing::debug!(%unknown, "placement_hints_not_purged");
+            tracing::debug!(%unknown, "placement_hints_not_purged");
+            return;
         }
     }
 }

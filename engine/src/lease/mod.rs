@@ -1,7 +1,7 @@
 //! Leases: which node runs what, with a fencing token.
 //!
-//! At most one owner holds a resource at a given epoch, and epochs only grow. A lease's epoch is its fencing token, and
-//! its *tenure* is the time from its grant to its end. After an unknown renewal the holder keeps the lease until
+//! At most one owner holds a resource under a given fencing token, and tokens only grow. Records and views name the token
+//! `epoch`. A *tenure* is the time from a grant to its end. After an unknown renewal the holder keeps the lease until
 //! [`Tenure::good_until`]. See [`Tenure::state_after`].
 //!
 //! There are three buckets. `leases` holds seats and presence, and its age is their TTL. `duties` holds all other
@@ -299,10 +299,10 @@ impl<S: Store> Leases<S> {
 
     /// A barrier from the last successful write of a lease, for a listing of its bucket. The listing begins when that
     /// write was sent.
-    pub fn barrier(&self, lease: &Tenure) -> Barrier {
-        let bucket = self.inner.bucket(lease.resource()).name().into();
-        let last = lease.last();
-        Barrier { bucket, key: lease.resource().key().clone(), revision: last.revision, sent: last.sent.at }
+    pub fn barrier(&self, tenure: &Tenure) -> Barrier {
+        let bucket = self.inner.bucket(tenure.resource()).name().into();
+        let last = tenure.last();
+        Barrier { bucket, key: tenure.resource().key().clone(), revision: last.revision, sent: last.sent.at }
     }
 }
 

@@ -32,11 +32,11 @@ pub(crate) enum HandoverResult {
 }
 
 impl<S: Store> DelegatedLeases<'_, S> {
-    /// The last write of the tenure at `epoch`, if that is live and `is_holder` accepts its owner and its TTL.
+    /// The last write of the tenure with this `token`, if that is live and `is_holder` accepts its owner and its TTL.
     pub(crate) async fn last_grant(
         &self,
         resource: &Resource,
-        epoch: u64,
+        token: u64,
         is_holder: impl Fn(&str, Duration) -> bool,
     ) -> Result<Option<DelegatedGrant>, Error> {
         check(resource)?;
@@ -48,13 +48,20 @@ impl<S: Store> DelegatedLeases<'_, S> {
         let record = LeaseRecord::decode(&value, revision);
         let record = record.map_err(|cause| Unknown::settled("read", resource.name(), cause))?;
         let ttl = record.ttl();
-        let is_tenure = record.epoch == Some(epoch) && !record.is_barred();
+        let is_tenure = record.epoch == Some(token) && !record.is_barred();
         let Some(owner) = record.owner.clone().filter(|owner| is_tenure && is_holder(owner, ttl)) else {
             return Ok(None);
         };
         let is_live = inner.may_be_live(resource.class(), &record, revision, written).await?;
-        let version = KnownVersion { revision, token: epoch, base };
-        Ok(is_live.then(|| DelegatedGrant { owner, epoch, sent: inner.env.now(), lasts: lasts(ttl), ttl, version }))
+        let version = KnownVersion { revision, token, base };
+        Ok(is_live.then(|| DelegatedGrant {
+            owner,
+            epoch: token,
+            sent: inner.env.now(),
+            lasts: lasts(ttl),
+            ttl,
+            version,
+        }))
     }
 
     /// As [`DelegatedLeases::release`], for a live tenure whose holder the caller has checked. `offer` asks the first waiter for
@@ -62,23 +69,21 @@ impl<S: Store> DelegatedLeases<'_, S> {
     pub(crate) async fn hand_over(
         &self,
         resource: &Resource,
-        tenure: DelegatedGrant,
+        grant: DelegatedGrant,
         offer: impl Future<Output = HandoverResult>,
     ) -> Result<Result<DelegatedGrant, CurrentHolder>, Error> {
         let release = Box::pin(async {
             let handover = offer.await;
             if handover == HandoverResult::Stored {
-                return Ok(Ok(tenure));
+                return Ok(Ok(grant));
             }
             let waiter_may_write = handover == HandoverResult::Unknown;
-            match self
-                .0
-                .inner
-                .act(TenureAction::Release, resource, tenure.epoch, |owner, _| owner == tenure.owner)
-                .await
+            match self.0.inner.act(TenureAction::Release, resource, grant.epoch, |owner, _| owner == grant.owner).await
             {
                 // The tenure was live at the offer and has ended since, so the waiter's write may have released it.
-                Ok(Err(occupant)) if waiter_may_write && occupant.epoch != Some(tenure.epoch) => Ok(Ok(tenure)),
+                Ok(Err(current_holder)) if waiter_may_write && current_holder.epoch != Some(grant.epoch) => {
+                    Ok(Ok(grant))
+                }
                 Err(Error::Unknown(unknown)) if waiter_may_write => Err(unknown.after(Landing::InFlight).into()),
                 answer => answer,
             }

@@ -46,15 +46,24 @@ pub(super) struct KnownPresences {
     live: Mutex<BTreeMap<Key, Instant>>,
 }
 
+/// What the record of a bound seat says about its presence.
+#[derive(Clone, Copy)]
+struct SeatBinding<'a> {
+    under: &'a BoundPresence,
+    owner: &'a str,
+}
+
 impl FoundRecord {
-    /// The presence and the owner of a bound seat.
-    fn bound(&self) -> Option<(&BoundPresence, &str)> {
-        self.under().zip(self.record.as_ref()?.owner.as_deref())
+    /// `None` unless this is a bound seat with an owner.
+    fn seat_binding(&self) -> Option<SeatBinding<'_>> {
+        let under = self.under()?;
+        let owner = self.record.as_ref()?.owner.as_deref()?;
+        Some(SeatBinding { under, owner })
     }
 
     /// What this version of a presence says about a seat.
-    fn bond(&self, (under, owner): (&BoundPresence, &str)) -> BindingState {
-        under.judge(owner, self.revision, self.record.as_ref(), self.live)
+    fn judge_seat(&self, seat: SeatBinding<'_>) -> BindingState {
+        seat.under.judge(seat.owner, self.revision, self.record.as_ref(), self.live)
     }
 
     fn own_deadline(&self) -> Timestamp {
@@ -63,7 +72,7 @@ impl FoundRecord {
 
     /// Lets a bound seat end with its presence.
     fn follow(&mut self, presence: &FoundRecord) {
-        match self.bound().map(|seat| presence.bond(seat)) {
+        match self.seat_binding().map(|seat| presence.judge_seat(seat)) {
             Some(BindingState::Held) => self.ends_by = presence.own_deadline(),
             Some(BindingState::Expired | BindingState::Ended) => self.live = false,
             _ => {}
@@ -117,7 +126,9 @@ impl<B: Bucket> LeasesInner<B> {
         by: Instant,
     ) -> Result<(), Unknown> {
         let listed = self.list_all(&KeyClass::node(), consistency, by).await?;
-        let by_node = listed.iter().filter_map(|it| Some((it.resource.name().strip_prefix("node:")?, &it.found)));
+        let by_node = listed
+            .iter()
+            .filter_map(|presence| Some((presence.resource.name().strip_prefix("node:")?, &presence.found)));
         let presences: HashMap<&str, &FoundRecord> = by_node.collect();
         seats.retain_mut(|ListedRecord { found, .. }| {
             match found.under().map(|under| presences.get(&*under.node)) {
@@ -132,26 +143,26 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// Whether the presence of a bound seat has ended for good. Concurrent calls share one check, which begins after them.
     pub(super) async fn presence_has_ended(&self, seat: &FoundRecord) -> Result<bool, Error> {
-        let Some((under, owner)) = seat.bound() else { return Ok(false) };
+        let Some(binding) = seat.seat_binding() else { return Ok(false) };
         let check = {
             let mut checks = self.presences.checks.lock();
             if checks.len() >= CHECKS_MAX {
                 checks.clear();
             }
-            checks.entry((owner.to_owned(), under.epoch)).or_default().clone()
+            checks.entry((binding.owner.to_owned(), binding.under.epoch)).or_default().clone()
         };
-        check.run(|has_ended| matches!(has_ended, Ok(true)), || self.close((under, owner))).await
+        check.run(|has_ended| matches!(has_ended, Ok(true)), || self.close(binding)).await
     }
 
     /// Writes a release over the presence if it has expired. A late renewal expects the same revision, so only one is stored.
-    async fn close(&self, seat: (&BoundPresence, &str)) -> Result<bool, Error> {
-        let resource = self.resource_of(seat.0)?;
-        let mut found = self.presence(&resource, seat.0).await?;
+    async fn close(&self, seat: SeatBinding<'_>) -> Result<bool, Error> {
+        let resource = self.resource_of(seat.under)?;
+        let mut found = self.presence(&resource, seat.under).await?;
         for _ in 0..ROUNDS {
             let Some(presence) = found else { return Ok(self.group.is_some()) };
-            let bond = presence.bond(seat);
-            let Some(record) = presence.record.filter(|_| bond == BindingState::Expired) else {
-                return Ok(bond == BindingState::Ended);
+            let state = presence.judge_seat(seat);
+            let Some(record) = presence.record.filter(|_| state == BindingState::Expired) else {
+                return Ok(state == BindingState::Ended);
             };
             let release = WriteContent::Value(record.released().encode());
             found = match self.leases.put(resource.key(), release, ExpectedRevision::At(presence.revision)).await? {
@@ -164,7 +175,10 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// Closes expired presences in the background. After an election, a new process would take them as live for another TTL.
     fn close_some(&self, listed: &[ListedRecord]) {
-        let expired = listed.iter().filter(|it| !it.found.live).filter_map(|it| Some((it, it.found.record.clone()?)));
+        let expired = listed
+            .iter()
+            .filter(|presence| !presence.found.live)
+            .filter_map(|presence| Some((presence, presence.found.record.clone()?)));
         for (ListedRecord { resource, found, .. }, record) in
             expired.filter(|(_, record)| record.owner.is_some()).take(CLOSES_MAX)
         {
@@ -183,7 +197,9 @@ impl<B: Bucket> LeasesInner<B> {
 
     /// Purges a group's ended presences in the background. A late renewal is either spared or refused.
     fn purge_some(&self, listed: &[ListedRecord]) {
-        for ListedRecord { resource, found, .. } in listed.iter().filter(|it| !it.found.live).take(PURGES_MAX) {
+        for ListedRecord { resource, found, .. } in
+            listed.iter().filter(|presence| !presence.found.live).take(PURGES_MAX)
+        {
             let leases = self.leases.clone();
             let resource = resource.clone();
             let revision = found.revision;
@@ -206,15 +222,17 @@ impl<B: Bucket> LeasesInner<B> {
             self.clock_of(class.as_str()).await?;
         }
         let mut live = BTreeMap::new();
-        let mut open = Vec::new();
+        let mut to_read = Vec::new();
         for key in index.keys() {
             match known.get(&key) {
-                Some(until) => drop(live.insert(key, *until)),
-                None => open.push(key),
+                Some(until) => {
+                    live.insert(key, *until);
+                }
+                None => to_read.push(key),
             }
         }
         let read =
-            self.leases.since(&self.filter(class.filter()), &open, index.last_seq, self.leases.deadline()).await?;
+            self.leases.since(&self.filter(class.filter()), &to_read, index.last_seq, self.leases.deadline()).await?;
         let listed = self.evaluate_records(&class, read, index.clock).await?;
         if self.group.is_some() {
             self.purge_some(&listed);
@@ -222,8 +240,10 @@ impl<B: Bucket> LeasesInner<B> {
             self.close_some(&listed);
         }
         for ListedRecord { resource, found, .. } in listed {
-            let left = index.clock.duration_until(found.own_deadline()).try_into().unwrap_or_default();
-            live.extend(found.live.then(|| (resource.key().clone(), now + self.lease_ttl.min(left))));
+            if found.live {
+                let left = index.clock.duration_until(found.own_deadline()).try_into().unwrap_or_default();
+                live.insert(resource.key().clone(), now + self.lease_ttl.min(left));
+            }
         }
         let names =
             live.keys().filter_map(|key| self.resource_at(key)).map(|resource| resource.name().to_owned()).collect();

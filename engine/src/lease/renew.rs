@@ -1,10 +1,10 @@
 //! Renews and releases a lease: one compare-and-set over the revision that the holder knows.
 //!
-//! A conflict does not prove that the lease is lost. Another handle of the same tenure may have written, or an earlier
+//! A conflict does not prove that the lease is lost. Another clone of the same tenure may have written, or an earlier
 //! renewal whose reply was lost. So while the record belongs to this tenure, the holder writes again over the revision
 //! found.
 //!
-//! Uses [`was_held`](super::held). Proof: "How a renewal works" in `docs/internals/leases.md`. Tests:
+//! Uses [`held`](super::held). Proof: "How a renewal works" in `docs/internals/leases.md`. Tests:
 //! `tests/src/cases/lease_renew.rs`, `engine/tests/engine/renewals.rs`.
 
 use std::time::Duration;
@@ -40,7 +40,7 @@ const SILENCE_BEFORE_BARRIER: Duration = Duration::from_secs(1);
 pub enum RenewAnswer {
     /// The lease has a new deadline.
     Extended,
-    /// The lease is over: expired, released, or replaced by a later epoch. Claim it again.
+    /// The lease is over: expired, released, or replaced by a later tenure. Claim it again.
     Lost,
 }
 
@@ -176,10 +176,10 @@ impl<S: Store> Leases<S> {
     /// deadline are not sent.
     async fn renew_in_window(&self, leases: &[Tenure]) -> Vec<RenewalResult> {
         let env = &self.inner.env;
-        let by = self.inner.leases.deadline();
+        let deadline = self.inner.leases.deadline();
         let renewals = stream::iter(0..leases.len()).map(|index| async move {
             let lease = &leases[index];
-            let answer = if env.now() < by {
+            let answer = if env.now() < deadline {
                 self.renew(lease).await
             } else {
                 self.count_unsent(LeaseOperation::Renew, OperationEnd::Timeout);
@@ -319,7 +319,7 @@ impl<B: Bucket> LeasesInner<B> {
         if !matches!(state, LeaseState::Valid { .. }) {
             return self.release(lease).await;
         }
-        // The waiter may work as soon as it has the offer, so no handle may show the lease as held by then.
+        // The waiter may work as soon as it has the offer, so no clone of the tenure may show the lease as held by then.
         lease.end();
         let handover = offer.await;
         if handover == HandoverResult::Stored {

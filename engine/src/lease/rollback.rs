@@ -52,11 +52,11 @@ pub(super) struct ReplacedVersion {
     /// The revision that the claim's write expects, 0 for no record.
     pub(super) revision: u64,
     /// The record's fencing token. A rollback stores at least this one.
-    pub(super) epoch: Option<u64>,
+    pub(super) token: Option<u64>,
 }
 
 impl ReplacedVersion {
-    pub(super) const ABSENT: ReplacedVersion = ReplacedVersion { revision: 0, epoch: None };
+    pub(super) const ABSENT: ReplacedVersion = ReplacedVersion { revision: 0, token: None };
 }
 
 /// What a rollback needs to recognise a claim's record, and to release it.
@@ -102,7 +102,9 @@ impl<'a, B: Bucket> RollbackGuard<'a, B> {
     /// Call it before the claim writes over `predecessor`. Returns the record to write, with an id of its own.
     pub(super) fn begin_write(&mut self, predecessor: ReplacedVersion) -> &mut LeaseRecord {
         self.armed = Some(predecessor);
-        if let Some(id) = self.record.claim.as_mut().filter(|_| self.writes > 0) {
+        if self.writes > 0
+            && let Some(id) = &mut self.record.claim
+        {
             id.replace_range(CLAIM_ID_BYTES.., &format!("{:x}", self.writes));
         }
         self.writes += 1;
@@ -111,8 +113,8 @@ impl<'a, B: Bucket> RollbackGuard<'a, B> {
 
     /// The write was stored with this token.
     pub(super) fn note_stored(&mut self, revision: u64, token: u64) {
-        let epoch = self.armed.and_then(|predecessor| predecessor.epoch).max(Some(token));
-        self.armed = Some(ReplacedVersion { revision, epoch });
+        let replaced_token = self.armed.and_then(|predecessor| predecessor.token);
+        self.armed = Some(ReplacedVersion { revision, token: replaced_token.max(Some(token)) });
         self.has_stored = true;
     }
 
@@ -141,8 +143,11 @@ impl<'a, B: Bucket> RollbackGuard<'a, B> {
 
 impl<B: Bucket> Drop for RollbackGuard<'_, B> {
     fn drop(&mut self) {
-        let Some(predecessor) = self.armed.filter(|_| !self.is_forbidden) else { return };
-        let record = LeaseRecord { epoch: predecessor.epoch, base: None, meta: None, ..self.record.clone() };
+        if self.is_forbidden {
+            return;
+        }
+        let Some(predecessor) = self.armed else { return };
+        let record = LeaseRecord { epoch: predecessor.token, base: None, meta: None, ..self.record.clone() };
         let target = RollbackTarget::of(record, predecessor.revision);
         let inner = self.inner.clone();
         let resource = self.terms.resource.clone();

@@ -13,7 +13,7 @@ use crate::store::Store;
 use super::sweep::SWEEP_INTERVAL;
 use super::{BackgroundResult, Balancer, HeldSeat, RecallReason, WorkEnd, Workload};
 
-/// How many claims a pass begins with. Each granted claim allows one more, so an outage costs few requests.
+/// How many claims the first burst has. Each granted claim allows one more, so an outage costs few requests.
 const CLAIMS_MIN: usize = 8;
 
 /// The most claims under way: of one node, and of all nodes together.
@@ -28,7 +28,7 @@ pub(super) struct SeatClaims {
     /// The offered seats that are claimed next.
     queue: VecDeque<String>,
     /// The number of the last claim.
-    last: u64,
+    last_number: u64,
     /// The granted claims since the balancer last claimed none for a tick.
     granted: usize,
     /// Whether the claims wait until a sweep has reached the store.
@@ -60,7 +60,7 @@ impl SeatClaims {
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Claims the offered seats that this node may hold, and returns the others.
-    pub(super) fn claim(&mut self, offered: Vec<String>) {
+    pub(super) fn claim_offered(&mut self, offered: Vec<String>) {
         for seat in offered {
             if self.may_hold(&seat) {
                 self.claims.queue.push_back(seat);
@@ -90,10 +90,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Starts the next burst of claims, once half of the allowed number is free.
     fn claim_next(&mut self) {
         if !self.asks_for_seats() {
-            return self.return_queued();
+            self.return_queued();
+            return;
         }
-        let most = (FLEET_CLAIMS_MAX / self.present_nodes.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
-        let allowed = most.min(CLAIMS_MIN + self.claims.granted);
+        let node_max = (FLEET_CLAIMS_MAX / self.present_nodes.len().max(1)).clamp(CLAIMS_MIN, CLAIMS_MAX);
+        let allowed = node_max.min(CLAIMS_MIN + self.claims.granted);
         let under_way = self.claims.under_way.len();
         if under_way > allowed / 2 {
             return;
@@ -104,8 +105,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         {
             // Two placers may offer the same seat.
             if !self.seats.contains_key(&seat) && !self.claims.under_way.contains_key(&seat) {
-                self.claims.last += 1;
-                self.claims.under_way.insert(seat.clone(), self.claims.last);
+                self.claims.last_number += 1;
+                self.claims.under_way.insert(seat.clone(), self.claims.last_number);
                 seats.push(seat);
             }
         }
@@ -117,29 +118,30 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let fleet = self.fleet.clone();
         let sender = self.answers.sender.clone();
         self.background.push(Box::pin(async move {
-            let answered = |place: usize, answer| {
+            let answered = |index: usize, answer| {
                 // The receiver ends together with this future.
-                let _is_received = sender.send((std::mem::take(&mut seats[place]), answer));
+                let _is_received = sender.send((std::mem::take(&mut seats[index]), answer));
             };
             fleet.acquire_each(fleet.presence().as_ref(), requests, answered).await;
             BackgroundResult::BurstEnded
         }));
     }
 
-    pub(super) fn claimed(&mut self, handle: String, answer: Result<Acquire<S>, Error>) {
-        let number = self.claims.under_way.remove(&handle).unwrap_or(self.claims.last);
+    pub(super) fn take_claim_answer(&mut self, seat: String, answer: Result<Acquire<S>, Error>) {
+        let claim_number = self.claims.under_way.remove(&seat).unwrap_or(self.claims.last_number);
         match answer {
             Ok(Acquire::Held(lease)) => {
                 self.claims.granted += 1;
-                self.start(handle, number, lease);
+                self.start_work(seat, claim_number, lease);
             }
             // This node's count then contradicts the placer's map, so the placer lists the seats.
             Ok(Acquire::Refused(_)) => {}
             Err(error) => {
-                tracing::warn!(seat = handle, %error, "seat_claim_unknown");
+                tracing::warn!(seat = seat, %error, "seat_claim_unknown");
+                // Further claims would probably fail too. Other nodes get the queued seats.
                 self.claims.is_halted = true;
                 self.claims.granted = 0;
-                self.report_returned(handle);
+                self.report_returned(seat);
             }
         }
         self.claim_next();
@@ -148,33 +150,34 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
     }
 
-    fn start(&mut self, handle: String, number: u64, lease: Lease<S>) {
+    fn start_work(&mut self, seat: String, claim_number: u64, lease: Lease<S>) {
         let tenure = lease.handle().clone();
-        let (state, ended) = self.workload.start(&handle, lease, self.releases.clone(), self.is_leaving);
+        let (state, ended) = self.workload.start(&seat, lease, self.releases.clone(), self.is_leaving);
         // The catalog may have changed during the claim.
-        if !self.may_hold(&handle) {
+        if !self.may_hold(&seat) {
             self.workload.recall(&state, RecallReason::Excluded);
         }
-        self.resting.remove(&handle);
+        self.resting.remove(&seat);
         self.hints.note_change(self.env.now());
-        self.seats.insert(handle.clone(), HeldSeat { number, lease: tenure, state });
-        self.background.push(Box::pin(async move { BackgroundResult::Ended { seat: handle, ended: ended.await } }));
+        self.seats.insert(seat.clone(), HeldSeat { claim_number, tenure, state });
+        self.background.push(Box::pin(async move { BackgroundResult::Ended { seat, ended: ended.await } }));
     }
 
-    pub(super) fn ended(&mut self, handle: String, ended: WorkEnd) {
+    /// Returns a seat to the placer. Its work has stopped, so another node may claim it now.
+    pub(super) fn take_work_end(&mut self, seat: String, ended: WorkEnd) {
         let now = self.env.now();
-        self.seats.remove(&handle);
-        self.releases.forget(&handle);
+        self.seats.remove(&seat);
+        self.releases.forget(&seat);
         self.hints.note_change(now);
-        let rest = match ended {
+        let rest_time = match ended {
             WorkEnd::Released => None,
             // The placer has moved the seat by then, unless the store was away for all. The seat then returns.
             WorkEnd::Expired => Some(SWEEP_INTERVAL),
             WorkEnd::Lost | WorkEnd::ByItself => Some(self.fleet.lease_ttl()),
         };
-        if let Some(rest) = rest {
-            self.resting.insert(handle.clone(), now + rest);
+        if let Some(rest_time) = rest_time {
+            self.resting.insert(seat.clone(), now + rest_time);
         }
-        self.report_returned(handle);
+        self.report_returned(seat);
     }
 }

@@ -57,9 +57,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// `None` unless this balancer is the placer.
     pub(super) fn placer_identity(&self) -> Option<PlacerIdentity> {
         let term = self.placer.as_ref()?.term;
-        let life = self.life?;
-        let age = self.env.now().since(life.began);
-        Some(PlacerIdentity { node: self.fleet.node().to_owned(), term, token: life.token, age })
+        let presence = self.presence?;
+        let age = self.env.now().since(presence.began);
+        Some(PlacerIdentity { node: self.fleet.node().to_owned(), term, token: presence.token, age })
     }
 
     /// Repeats a report without a receipt, and replaces a silent placer.
@@ -67,17 +67,20 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         // Without the store, this node is the one that is cut off.
         if !self.reaches_store() {
             self.election.unanswered_ticks = None;
-            return self.resign();
+            self.resign();
+            return;
         }
         let Some(ticks) = &mut self.election.unanswered_ticks else { return };
         *ticks += 1;
         let ticks = *ticks;
-        let patience = match &self.election.placer {
-            _ if self.is_unfit() => UNFIT_SILENT_TICKS,
-            Some(_) => SILENT_TICKS,
-            None => 1,
+        let ticks_max = if self.is_unfit() {
+            UNFIT_SILENT_TICKS
+        } else if self.election.placer.is_some() {
+            SILENT_TICKS
+        } else {
+            1
         };
-        if ticks >= patience {
+        if ticks >= ticks_max {
             self.plan_candidacy();
         }
         self.report_at(self.env.now());
@@ -93,20 +96,21 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     pub(super) fn become_placer(&mut self, others: OtherNodes) {
         self.election.candidacy_at = None;
-        let Some(life) = self.life.filter(|_| self.placer.is_none() && !self.is_leaving && self.reaches_store()) else {
+        let Some(presence) = self.presence else { return };
+        if self.placer.is_some() || self.is_leaving || !self.reaches_store() {
             return;
-        };
+        }
         if let Some(placer) = self.election.placer.take().filter(|placer| placer != self.fleet.node()) {
             tracing::info!(placer, "seat_placer_passed");
         }
         let now = self.env.now();
         let reports = BalancerInbox::new(self.fleet.broadcast().clone(), PLACER_SUBJECT.to_owned());
         let (lists_at, ends_at) = match others {
-            OtherNodes::Expected => (now + REPORTS_WAIT, (life.began + SETTLE_TIME).max(now + REPORTS_WAIT)),
+            OtherNodes::Expected => (now + REPORTS_WAIT, (presence.began + SETTLE_TIME).max(now + REPORTS_WAIT)),
             OtherNodes::Absent => (now, now),
         };
         let listings = PlacerListings::starting_at(lists_at);
-        let gathering = ReportGathering { ends_at, ends_by: life.began + SETTLE_TIME_MAX };
+        let gathering = ReportGathering { ends_at, ends_by: presence.began + SETTLE_TIME_MAX };
         self.placer = Some(Placer::new(self.env.random(), reports, listings, gathering));
         self.plan_announcement();
         self.report_at(now);
@@ -133,10 +137,13 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             return;
         }
         if self.placer_identity().is_some_and(|own| own.token < other.token) {
-            return self.plan_announcement();
+            // The other placer stops when it hears this one.
+            self.plan_announcement();
+            return;
         }
         let was_placer = self.placer.take().is_some();
-        let is_new_term = self.election.announced_term.replace(other.term) != Some(other.term);
+        let is_new_term = self.election.announced_term != Some(other.term);
+        self.election.announced_term = Some(other.term);
         if was_placer || is_new_term {
             self.report_at(self.env.now());
         }
@@ -146,9 +153,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Notes that a placer lives. This balancer replaces a far younger one, which may be part of a crash loop.
     pub(super) fn follow_placer(&mut self, placer: PlacerIdentity) {
         let now = self.env.now();
-        let is_far_older = self
-            .life
-            .is_some_and(|life| life.token < placer.token && now.since(life.began) > 2 * placer.age + SETTLE_TIME);
+        let is_far_older = self.presence.is_some_and(|presence| {
+            presence.token < placer.token && now.since(presence.began) > 2 * placer.age + SETTLE_TIME
+        });
         self.election.placer = Some(placer.node);
         self.election.unanswered_ticks = None;
         if is_far_older && !self.is_unfit() {
@@ -159,7 +166,11 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     pub(super) fn hear_resignation(&mut self, node: &str) {
-        if self.election.placer.take_if(|placer| placer == node).is_some() && !self.is_unfit() {
+        if self.election.placer.as_deref() != Some(node) {
+            return;
+        }
+        self.election.placer = None;
+        if !self.is_unfit() {
             self.plan_candidacy();
         }
     }

@@ -37,10 +37,11 @@ pub(super) struct PlacerListings {
     under_way: Option<RunningSeatListing>,
     /// When the next one may begin.
     pub(super) next_at: Instant,
-    /// Those of the last answer.
+    /// From the last listing.
     lease_ends: LeaseEnds,
-    /// How many there were since the map was last beyond doubt, and how many in a row have failed.
+    /// How many listings there were since the map was last beyond doubt.
     in_a_row: u32,
+    /// How many in a row have failed.
     failures: u32,
 }
 
@@ -49,7 +50,7 @@ type LeaseEnds = HashMap<String, Instant>;
 
 /// The answer of a listing.
 pub(super) struct ListedSeats {
-    places: HashMap<String, SeatLocation>,
+    locations: HashMap<String, SeatLocation>,
     lease_ends: LeaseEnds,
 }
 
@@ -64,9 +65,9 @@ impl PlacerListings {
         PlacerListings { under_way: None, next_at: first, lease_ends: LeaseEnds::new(), in_a_row: 0, failures: 0 }
     }
 
-    pub(super) fn note(&mut self, seat: &str, place: &SeatLocation) {
+    pub(super) fn note(&mut self, seat: &str, location: &SeatLocation) {
         if let Some(listing) = &mut self.under_way {
-            listing.changes.push((seat.to_owned(), place.clone()));
+            listing.changes.push((seat.to_owned(), location.clone()));
         }
     }
 
@@ -125,6 +126,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         if catalogs.by_digest.is_empty() {
             return;
         }
+        // The claims of open offers may be stored after the listing, which must not free their seats.
         let mut changes = Vec::new();
         for (node, member) in &placer.members {
             let offered = member.order.iter().flat_map(|open| &open.order.offer);
@@ -134,6 +136,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }
         placer.listings.under_way = Some(RunningSeatListing { began: now, changes });
         let term = placer.term;
+        // Only the first listing needs the hints. Later, the map knows the last holders.
         let unhinted = placer.map.is_none().then_some(catalogs);
         let fleet = self.fleet.clone();
         self.background.push(Box::pin(async move {
@@ -141,7 +144,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         }));
     }
 
-    pub(super) fn found_seats(&mut self, term: u64, listed: Result<ListedSeats, Error>) {
+    pub(super) fn take_listed_seats(&mut self, term: u64, listed: Result<ListedSeats, Error>) {
         let now = self.env.now();
         let Some(placer) = self.placer.as_mut().filter(|placer| placer.term == term) else { return };
         let Some(RunningSeatListing { began, changes }) = placer.listings.under_way.take() else { return };
@@ -149,18 +152,18 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let least_pause = (now.since(began) * PAUSE_FACTOR).min(SWEEP_INTERVAL);
         placer.listings.in_a_row += 1;
         let pause = match listed {
-            Ok(ListedSeats { places, lease_ends }) => {
+            Ok(ListedSeats { locations, lease_ends }) => {
                 placer.listings.lease_ends = lease_ends;
                 let catalogs = placer.live_catalogs();
                 let map = match &mut placer.map {
                     Some(map) => {
-                        map.replace_holders(places);
+                        map.replace_holders(locations);
                         map
                     }
-                    None => placer.map.insert(SeatMap::new(catalogs, places)),
+                    None => placer.map.insert(SeatMap::new(catalogs, locations)),
                 };
-                for (seat, place) in changes {
-                    map.note(&seat, place);
+                for (seat, location) in changes {
+                    map.note(&seat, location);
                 }
                 placer.listings.failures = 0;
                 let next_end = placer.time_to_next_end(&self.present_nodes, self.fleet.lease_ttl(), now);
@@ -174,7 +177,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         };
         placer.listings.next_at = now + pause;
         if placer.listings.failures >= FAILURES_MAX {
-            return self.resign_as_unfit();
+            self.resign_as_unfit();
+            return;
         }
         self.place();
     }
@@ -185,7 +189,7 @@ async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<NodeCata
     let broker_time = fleet.0.leases.broker_time("seat").map_err(Error::from);
     let (leases, broker_time) = try_join(fleet.list("seat"), broker_time).await?;
     let now = fleet.env().now();
-    let mut places = HashMap::with_capacity(leases.len());
+    let mut locations = HashMap::with_capacity(leases.len());
     let mut lease_ends = LeaseEnds::new();
     for lease in &leases {
         let Some(seat) = lease.resource.name().strip_prefix("seat:") else { continue };
@@ -194,28 +198,29 @@ async fn list_seats<S: Store>(fleet: &Coordination<S>, unhinted: Option<NodeCata
         // The limit keeps a wrong clock from delaying the next listing.
         let end = now + time_left.min(fleet.lease_ttl());
         lease_ends.entry(node.to_owned()).and_modify(|first| *first = end.min(*first)).or_insert(end);
-        places.insert(seat.to_owned(), SeatLocation { node: node.to_owned(), state: SeatState::Held });
+        locations.insert(seat.to_owned(), SeatLocation { node: node.to_owned(), state: SeatState::Held });
     }
     if let Some(catalogs) = unhinted {
-        add_hints(fleet, &catalogs, &mut places).await;
+        add_hints(fleet, &catalogs, &mut locations).await;
     }
-    Ok(ListedSeats { places, lease_ends })
+    Ok(ListedSeats { locations, lease_ends })
 }
 
-/// Adds the last holders of the seats that `places` lacks.
+/// Adds the last holders of the seats that `locations` lacks.
 async fn add_hints<S: Store>(
     fleet: &Coordination<S>,
     catalogs: &NodeCatalogs,
-    places: &mut HashMap<String, SeatLocation>,
+    locations: &mut HashMap<String, SeatLocation>,
 ) {
-    let seats: Vec<&str> = catalogs.by_digest.values().flat_map(|it| it.seats()).map(|(seat, _)| seat).collect();
-    if seats.iter().all(|seat| places.contains_key(*seat)) {
+    let seats: Vec<&str> =
+        catalogs.by_digest.values().flat_map(|catalog| catalog.seats()).map(|(seat, _)| seat).collect();
+    if seats.iter().all(|seat| locations.contains_key(*seat)) {
         return;
     }
     match fleet.0.leases.hints(&seats).await {
         Ok(hints) => {
             for (seat, node) in hints {
-                places.entry(seat.to_owned()).or_insert(SeatLocation { node, state: SeatState::Free });
+                locations.entry(seat.to_owned()).or_insert(SeatLocation { node, state: SeatState::Free });
             }
         }
         // Without hints the seats may go to other nodes than before.
@@ -246,8 +251,8 @@ mod tests {
             Placer::new(1, reports, PlacerListings::starting_at(now), ReportGathering { ends_at: now, ends_by: now });
         let catalog: Arc<dyn SeatCatalog> = Arc::new(BTreeMap::from([("s".to_owned(), Placement::default())]));
         let catalogs = NodeCatalogs { by_digest: BTreeMap::from([(1, catalog)]), newest: None };
-        let place = SeatLocation { node: "dead".to_owned(), state: SeatState::Held };
-        placer.map = Some(SeatMap::new(catalogs, HashMap::from([("s".to_owned(), place)])));
+        let location = SeatLocation { node: "dead".to_owned(), state: SeatState::Held };
+        placer.map = Some(SeatMap::new(catalogs, HashMap::from([("s".to_owned(), location)])));
 
         let three_seconds = Duration::from_secs(3);
         for (end, pause) in [(now + three_seconds, three_seconds), (now, FIRST_PAUSE)] {

@@ -74,15 +74,15 @@ impl SeatClass {
         self.by_node.get(node).map_or(0, |seats| seats.held.len())
     }
 
-    fn add(&mut self, seat: &str, place: &SeatLocation) {
-        self.by_node.entry(place.node.clone()).or_default().with_state(place.state).insert(seat.to_owned());
+    fn add(&mut self, seat: &str, location: &SeatLocation) {
+        self.by_node.entry(location.node.clone()).or_default().with_state(location.state).insert(seat.to_owned());
     }
 
-    fn remove(&mut self, seat: &str, place: &SeatLocation) {
-        let Some(seats) = self.by_node.get_mut(&place.node) else { return };
-        seats.with_state(place.state).remove(seat);
+    fn remove(&mut self, seat: &str, location: &SeatLocation) {
+        let Some(seats) = self.by_node.get_mut(&location.node) else { return };
+        seats.with_state(location.state).remove(seat);
         if seats.free.is_empty() && seats.held.is_empty() && seats.recalled.is_empty() {
-            self.by_node.remove(&place.node);
+            self.by_node.remove(&location.node);
         }
     }
 }
@@ -92,16 +92,17 @@ pub(super) struct SeatMap {
     pub(super) catalogs: NodeCatalogs,
     pub(super) classes: Vec<SeatClass>,
     /// By name. It also has held seats that no catalog names.
-    places: HashMap<String, SeatLocation>,
+    locations: HashMap<String, SeatLocation>,
     /// The index of each named seat's class.
     class_of: HashMap<String, usize>,
 }
 
 impl SeatMap {
-    pub(super) fn new(catalogs: NodeCatalogs, mut places: HashMap<String, SeatLocation>) -> SeatMap {
+    pub(super) fn new(catalogs: NodeCatalogs, mut locations: HashMap<String, SeatLocation>) -> SeatMap {
         let mut map = SeatMap::default();
         let mut class_indexes = BTreeMap::new();
-        let deciding = catalogs.by_digest.iter().filter(|(digest, _)| catalogs.newest.is_none_or(|it| it == **digest));
+        let deciding =
+            catalogs.by_digest.iter().filter(|(digest, _)| catalogs.newest.is_none_or(|newest| newest == **digest));
         for (seat, placement) in deciding.flat_map(|(_, catalog)| catalog.seats()) {
             if map.class_of.contains_key(seat) {
                 continue;
@@ -120,9 +121,9 @@ impl SeatMap {
             });
             map.classes[index].size += 1;
             map.class_of.insert(seat.to_owned(), index);
-            map.set(seat, places.remove(seat).unwrap_or_default());
+            map.set(seat, locations.remove(seat).unwrap_or_default());
         }
-        map.places.extend(places.into_iter().filter(|(_, place)| place.state != SeatState::Free));
+        map.locations.extend(locations.into_iter().filter(|(_, location)| location.state != SeatState::Free));
         map.catalogs = catalogs;
         map
     }
@@ -130,48 +131,53 @@ impl SeatMap {
     /// Sorts the seats into the classes of other catalogs.
     pub(super) fn follow(&mut self, catalogs: NodeCatalogs) {
         if self.catalogs != catalogs {
-            *self = SeatMap::new(catalogs, std::mem::take(&mut self.places));
+            *self = SeatMap::new(catalogs, std::mem::take(&mut self.locations));
         }
     }
 
     /// Replaces the holders with those of a listing. A free seat keeps its last holder, and a recalled one its state.
     pub(super) fn replace_holders(&mut self, mut listed: HashMap<String, SeatLocation>) {
-        for (seat, known) in std::mem::take(&mut self.places) {
+        for (seat, known) in std::mem::take(&mut self.locations) {
             match listed.get_mut(&seat) {
-                Some(place) if known.state == SeatState::Recalled && place.node == known.node => *place = known,
+                Some(location) if known.state == SeatState::Recalled && location.node == known.node => {
+                    *location = known
+                }
                 Some(_) => {}
-                None => drop(listed.insert(seat, SeatLocation { state: SeatState::Free, ..known })),
+                None => {
+                    listed.insert(seat, SeatLocation { state: SeatState::Free, ..known });
+                }
             }
         }
         *self = SeatMap::new(std::mem::take(&mut self.catalogs), listed);
     }
 
-    fn set(&mut self, seat: &str, place: SeatLocation) {
+    fn set(&mut self, seat: &str, location: SeatLocation) {
         let Some(class) = self.class_of.get(seat).map(|index| &mut self.classes[*index]) else {
-            match place.state {
-                SeatState::Free => self.places.remove(seat),
-                SeatState::Held | SeatState::Recalled => self.places.insert(seat.to_owned(), place),
+            match location.state {
+                SeatState::Free => self.locations.remove(seat),
+                SeatState::Held | SeatState::Recalled => self.locations.insert(seat.to_owned(), location),
             };
             return;
         };
-        if let Some(before) = self.places.get(seat) {
+        if let Some(before) = self.locations.get(seat) {
             class.remove(seat, before);
         }
-        class.add(seat, &place);
-        self.places.insert(seat.to_owned(), place);
+        class.add(seat, &location);
+        self.locations.insert(seat.to_owned(), location);
     }
 
     /// Notes an offer, a recall or a release. The last two count only for the node that has the seat.
-    pub(super) fn note(&mut self, seat: &str, place: SeatLocation) {
-        let is_with_node = |known: &SeatLocation| known.node == place.node && known.state != SeatState::Free;
-        if place.state == SeatState::Held || self.places.get(seat).is_some_and(is_with_node) {
-            self.set(seat, place);
+    pub(super) fn note(&mut self, seat: &str, location: SeatLocation) {
+        let is_with_node = |known: &SeatLocation| known.node == location.node && known.state != SeatState::Free;
+        if location.state == SeatState::Held || self.locations.get(seat).is_some_and(is_with_node) {
+            self.set(seat, location);
         }
     }
 
     /// The seats that a node holds, also the recalled ones.
     pub(super) fn seats_of(&self, node: &str) -> Vec<String> {
-        let of_node = self.places.iter().filter(|(_, place)| place.state != SeatState::Free && place.node == node);
+        let of_node =
+            self.locations.iter().filter(|(_, location)| location.state != SeatState::Free && location.node == node);
         of_node.map(|(seat, _)| seat.clone()).collect()
     }
 

@@ -18,10 +18,10 @@ const SILENT_TICKS: u32 = 8;
 const ORDER_SILENT_TICKS: u32 = 3;
 
 /// For how long a report shows that its node asks now.
-const FRESH_TIME: Duration = Duration::from_secs(1);
+const REPORT_FRESH_TIME: Duration = Duration::from_secs(1);
 
 /// How long free seats wait for a node that will probably ask.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const EXPECTED_NODE_WAIT: Duration = Duration::from_secs(5);
 
 /// After this many short lives in a row, a node is on probation. A node that failed only once gets its seats back.
 const SHORT_LIVES_MAX: u32 = 2;
@@ -32,25 +32,31 @@ const SHORT_LIFE_MEMORY: Duration = Duration::from_secs(10 * 60);
 /// Recognises a crash loop under one name. Each of its lives begins after the last one's presence, so no taker is silent then.
 #[derive(Default)]
 pub(super) struct ShortLives {
-    /// How many lives in a row asked for seats and ended as newcomers, and when the last was heard.
-    by_node: BTreeMap<String, (u32, Instant)>,
+    by_node: BTreeMap<String, ShortLifeStreak>,
+}
+
+/// The lives in a row that asked for seats and ended as newcomers.
+struct ShortLifeStreak {
+    lives: u32,
+    /// The last report of the last one.
+    heard_at: Instant,
 }
 
 impl ShortLives {
     /// Notes the end of a node's presence.
     pub(super) fn note_end(&mut self, id: &str, member: &ReportingNode) {
-        self.by_node.retain(|_, (_, heard_at)| member.heard_at.since(*heard_at) < SHORT_LIFE_MEMORY);
+        self.by_node.retain(|_, streak| member.heard_at.since(streak.heard_at) < SHORT_LIFE_MEMORY);
         if member.is_new_taker() {
-            let lives = self.by_node.get(id).map_or(0, |(lives, _)| *lives);
-            self.by_node.insert(id.to_owned(), (lives + 1, member.heard_at));
+            let lives = self.by_node.get(id).map_or(0, |streak| streak.lives);
+            self.by_node.insert(id.to_owned(), ShortLifeStreak { lives: lives + 1, heard_at: member.heard_at });
         } else if !member.status.is_newcomer {
             self.by_node.remove(id);
         }
     }
 
     pub(super) fn is_crash_loop(&self, id: &str, now: Instant) -> bool {
-        let lives = self.by_node.get(id).filter(|(_, heard_at)| now.since(*heard_at) < SHORT_LIFE_MEMORY);
-        lives.is_some_and(|(lives, _)| *lives >= SHORT_LIVES_MAX)
+        let Some(streak) = self.by_node.get(id) else { return false };
+        now.since(streak.heard_at) < SHORT_LIFE_MEMORY && streak.lives >= SHORT_LIVES_MAX
     }
 }
 
@@ -146,7 +152,8 @@ impl ReportingNode {
         }
         // A later newcomer is not expected. Otherwise a crash loop would delay every move.
         let started_with_placer = (self.joined_at <= gathered_at).then_some(gathered_at);
-        let is_expected = self.stopped_asking_at.or(started_with_placer).is_some_and(|since| now < since + PATIENCE);
+        let is_expected =
+            self.stopped_asking_at.or(started_with_placer).is_some_and(|since| now < since + EXPECTED_NODE_WAIT);
         if is_expected && !is_on_probation { NodeStanding::Expected } else { NodeStanding::Idle }
     }
 }
@@ -164,13 +171,15 @@ pub(super) fn candidates(
     now: Instant,
     gathered_at: Instant,
 ) -> Vec<CandidateNode<'_>> {
-    let new_takers_heard_at = members.values().filter(|it| it.is_new_taker()).map(|it| it.heard_at).min();
+    // A new taker that has not reported since a later node joined may be that node's last life in a crash loop.
+    let new_takers_heard_at =
+        members.values().filter(|member| member.is_new_taker()).map(|member| member.heard_at).min();
     let live = members.iter().filter(|(_, member)| member.is_live());
     live.map(|(id, member)| CandidateNode {
         id,
         status: &member.status,
         standing: member.standing(now, gathered_at, new_takers_heard_at),
-        is_fresh: now.since(member.heard_at) <= FRESH_TIME,
+        is_fresh: now.since(member.heard_at) <= REPORT_FRESH_TIME,
         is_busy: member.order.is_some(),
     })
     .collect()

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::catalog::{CatalogDigest, OwnCatalog, PartialCatalog, SeatCatalog};
 use super::listings::PlacerListings;
 use super::map::{NodeCatalogs, SeatLocation, SeatMap, SeatState};
-use super::members::{PATIENCE, ReportingNode, ShortLives, candidates};
+use super::members::{EXPECTED_NODE_WAIT, ReportingNode, ShortLives, candidates};
 use super::messages::{BalancerInbox, BalancerMessage, CatalogPart, NodeReport, PlacerOrder, ReportReceipt};
 use super::plan::{PlanRules, plan};
 use super::{Balancer, TICK, Workload};
@@ -96,10 +96,10 @@ impl Placer {
     /// Notes that a node was offered these seats, has recalled them, or has returned them.
     pub(super) fn note(&mut self, node: &str, seats: &[String], state: SeatState) {
         for seat in seats {
-            let place = SeatLocation { node: node.to_owned(), state };
-            self.listings.note(seat, &place);
+            let location = SeatLocation { node: node.to_owned(), state };
+            self.listings.note(seat, &location);
             if let Some(map) = &mut self.map {
-                map.note(seat, place);
+                map.note(seat, location);
             }
         }
     }
@@ -128,7 +128,9 @@ impl Placer {
         if let Some(own) = own.filter(|own| own.digest == digest) {
             self.catalogs.insert(digest, own.seats.clone());
         }
-        if self.catalogs.contains_key(&digest) || self.requested.get(&digest).is_some_and(|it| now < it.at + TICK) {
+        if self.catalogs.contains_key(&digest)
+            || self.requested.get(&digest).is_some_and(|requested| now < requested.at + TICK)
+        {
             return false;
         }
         let parts = self.requested.remove(&digest).map(|requested| requested.parts).unwrap_or_default();
@@ -140,10 +142,9 @@ impl Placer {
     pub(super) fn live_catalogs(&self) -> NodeCatalogs {
         let mut by_digest = BTreeMap::new();
         let mut newest = None;
-        for ReportingNode { status, .. } in
-            self.members.values().filter(|it| it.is_live() && !it.status.about.withdrawn)
-        {
-            let Some((digest, catalog)) = status.catalog.and_then(|it| self.catalogs.get_key_value(&it)) else {
+        let takers = self.members.values().filter(|member| member.is_live() && !member.status.about.withdrawn);
+        for ReportingNode { status, .. } in takers {
+            let Some((digest, catalog)) = status.catalog.and_then(|digest| self.catalogs.get_key_value(&digest)) else {
                 continue;
             };
             by_digest.insert(*digest, catalog.clone());
@@ -168,9 +169,10 @@ impl Placer {
         let Some(map) = &mut self.map else { return BTreeMap::new() };
         map.follow(catalogs);
         let is_recalling =
-            |member: &ReportingNode| member.unconfirmed_order().is_some_and(|it| !it.order.recalls.is_empty());
+            |member: &ReportingNode| member.unconfirmed_order().is_some_and(|open| !open.order.recalls.is_empty());
         let rules = PlanRules {
-            awaits_catalogs: catalogs_differ && now < self.catalogs_agreed_at.unwrap_or(started_at) + PATIENCE,
+            awaits_catalogs: catalogs_differ
+                && now < self.catalogs_agreed_at.unwrap_or(started_at) + EXPECTED_NODE_WAIT,
             // Until then, the map would count seats that are about to move.
             may_recall: !self.listings.is_under_way() && !self.members.values().any(is_recalling),
             rotation,
@@ -180,6 +182,7 @@ impl Placer {
 }
 
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
+    /// Updates the map from a report, plans if it has news, and sends the receipt.
     pub(super) fn take_report(&mut self, report: NodeReport) {
         let NodeReport { node, status, age, returned, releases, recalled } = report;
         let Some(identity) = self.placer_identity() else { return };
@@ -191,6 +194,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let own_catalog = self.catalog.as_ref();
         let wants_catalog = status.catalog.is_some_and(|digest| placer.requests_catalog(digest, own_catalog, now));
 
+        // Another token means another life of the node.
         if placer.members.get(&node).is_none_or(|member| member.status.token != status.token) {
             let joined_at = now.earlier_by(age);
             placer.gathering.note_join(joined_at, now);
@@ -227,7 +231,9 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let mut repeated = Vec::new();
         let mut unheard = Vec::new();
         for (id, member) in &mut placer.members {
-            abandoned.extend(member.tick().map(|order| (id.clone(), order)));
+            if let Some(order) = member.tick() {
+                abandoned.push((id.clone(), order));
+            }
             if let Some(open) = member.unconfirmed_order().filter(|open| open.is_overdue()) {
                 repeated.push((id.clone(), open.order.clone()));
             }
@@ -245,6 +251,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             self.send_to(&node, BalancerMessage::Order(order));
         }
         self.place();
+        // An empty order makes a node report at once.
         for node in unheard {
             self.send_order(&node, PlacerOrder::default());
         }
@@ -278,6 +285,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let Some(placer) = &mut self.placer else { return };
         let Some(member) = placer.members.get_mut(node).filter(|member| member.order.is_none()) else { return };
         member.begin_order(order.clone());
+        // An offered seat counts as held, so that no later plan offers it to another node.
         placer.note(node, &order.offer, SeatState::Held);
         self.send_to(node, BalancerMessage::Order(order));
     }

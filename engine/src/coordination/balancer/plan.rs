@@ -55,18 +55,18 @@ pub(super) fn plan(map: &SeatMap, candidates: &[CandidateNode<'_>], rules: PlanR
     let mut planner = MovePlanner::new(map, candidates, rules);
     for (class, sharers) in classes {
         let is_disputed = class.catalogs.len() < map.catalogs.by_digest.len();
-        if sharers.is_empty() || is_disputed && rules.awaits_catalogs {
+        if sharers.is_empty() || (is_disputed && rules.awaits_catalogs) {
             continue;
         }
-        let mut rooms = planner.rooms(class, &sharers);
+        let mut gaps = planner.share_gaps(class, &sharers);
         if rules.may_recall {
-            planner.recall_withdrawn(class, &rooms);
+            planner.recall_withdrawn(class, &gaps);
             // The seats that wait for the catalogs will change the shares, and a moved seat would have to move back.
             if !rules.awaits_catalogs {
-                planner.recall_surplus(class, &rooms);
+                planner.recall_surplus(class, &gaps);
             }
         }
-        planner.offer(class, &mut rooms);
+        planner.offer(class, &mut gaps);
     }
     let drafts = planner.drafts.into_iter().filter(|(node, _)| !candidates[*node].is_busy);
     drafts.map(|(node, draft)| (candidates[node].id.to_owned(), draft.order)).collect()
@@ -90,9 +90,9 @@ fn sharers_of(class: &SeatClass, candidates: &[CandidateNode<'_>]) -> Vec<NodeIn
 }
 
 /// How many seats of a class a node lacks. It is negative above the node's share.
-struct MissingSeats {
+struct ShareGap {
     node: NodeIndex,
-    seats: isize,
+    missing: isize,
 }
 
 /// An order, and the sizes of its lists.
@@ -117,7 +117,7 @@ struct MovePlanner<'a> {
 
 impl<'a> MovePlanner<'a> {
     fn new(map: &'a SeatMap, candidates: &'a [CandidateNode<'a>], rules: PlanRules) -> MovePlanner<'a> {
-        let index_of: HashMap<&str, NodeIndex> = candidates.iter().map(|it| it.id).zip(0..).collect();
+        let index_of: HashMap<&str, NodeIndex> = candidates.iter().map(|candidate| candidate.id).zip(0..).collect();
         let mut loads = HashMap::new();
         for class in &map.classes {
             for (id, seats) in &class.by_node {
@@ -130,9 +130,10 @@ impl<'a> MovePlanner<'a> {
         MovePlanner { candidates, index_of, rotation: rules.rotation, loads, totals, drafts: BTreeMap::new() }
     }
 
-    /// Computes the shares of a class.
-    fn rooms(&mut self, class: &'a SeatClass, sharers: &[NodeIndex]) -> Vec<MissingSeats> {
+    /// Computes the shares of a class, and how far each sharer is from its own.
+    fn share_gaps(&mut self, class: &'a SeatClass, sharers: &[NodeIndex]) -> Vec<ShareGap> {
         let mut sharers = sharers.to_vec();
+        // The first sharers get the remainder, so those with the fewest seats so far go first.
         let first = (self.rotation % sharers.len() as u64) as usize;
         sharers.rotate_left(first);
         sharers.sort_by_key(|node| self.totals[*node]);
@@ -143,58 +144,60 @@ impl<'a> MovePlanner<'a> {
         };
         let loads: Vec<NodeLoad> = sharers.iter().map(load_of).collect();
 
-        let mut rooms = Vec::with_capacity(sharers.len());
+        let mut gaps = Vec::with_capacity(sharers.len());
         for ((node, share), load) in sharers.into_iter().zip(shares(class.size, &loads)).zip(&loads) {
             self.loads.insert((&class.placement, node), load.other + share);
             self.totals[node] += share;
-            rooms.push(MissingSeats { node, seats: share.cast_signed() - load.held.cast_signed() });
+            gaps.push(ShareGap { node, missing: share.cast_signed() - load.held.cast_signed() });
         }
-        rooms
+        gaps
     }
 
     /// Recalls the seats of withdrawn nodes, if another node can take them.
-    fn recall_withdrawn(&mut self, class: &SeatClass, rooms: &[MissingSeats]) {
+    fn recall_withdrawn(&mut self, class: &SeatClass, gaps: &[ShareGap]) {
         let candidates = self.candidates;
-        if rooms.iter().all(|room| candidates[room.node].standing == NodeStanding::Expected) {
+        if gaps.iter().all(|gap| candidates[gap.node].standing == NodeStanding::Expected) {
             return;
         }
         for (id, seats) in &class.by_node {
-            if let Some(node) = self.index_of.get(id.as_str()).filter(|it| candidates[**it].status.about.withdrawn) {
+            if let Some(node) = self.index_of.get(id.as_str())
+                && candidates[*node].status.about.withdrawn
+            {
                 self.recall_from(*node, class, seats.held.len());
             }
         }
     }
 
     /// Recalls the surplus that the nodes below their share ask for now.
-    fn recall_surplus(&mut self, class: &SeatClass, rooms: &[MissingSeats]) {
+    fn recall_surplus(&mut self, class: &SeatClass, gaps: &[ShareGap]) {
         let candidates = self.candidates;
-        let is_taking = |room: &&MissingSeats| candidates[room.node].standing != NodeStanding::Expected;
+        let is_taking = |gap: &&ShareGap| candidates[gap.node].standing != NodeStanding::Expected;
         // The seats that no sharer keeps will be free without a recall.
-        let coming: isize = rooms.iter().map(|room| room.seats).sum();
+        let soon_free: isize = gaps.iter().map(|gap| gap.missing).sum();
         // A node that has just dropped or lost a seat would probably do so again.
-        let lacking = rooms.iter().filter(is_taking).filter(|room| room.seats > 0);
-        let lacking: Vec<&MissingSeats> =
-            lacking.filter(|room| candidates[room.node].status.resting.is_empty()).collect();
-        if lacking.iter().map(|room| room.seats).sum::<isize>() <= coming {
+        let lacking = gaps.iter().filter(is_taking).filter(|gap| gap.missing > 0);
+        let lacking: Vec<&ShareGap> = lacking.filter(|gap| candidates[gap.node].status.resting.is_empty()).collect();
+        if lacking.iter().map(|gap| gap.missing).sum::<isize>() <= soon_free {
             return;
         }
-        let mut wanted = -coming;
-        for room in lacking {
-            if candidates[room.node].is_fresh {
-                wanted += room.seats;
+        let mut wanted = -soon_free;
+        for gap in lacking {
+            if candidates[gap.node].is_fresh {
+                wanted += gap.missing;
             } else {
-                self.drafts.entry(room.node).or_default();
+                // An empty order makes the node report. The next plan can then recall seats for it.
+                self.drafts.entry(gap.node).or_default();
             }
         }
-        let mut above: Vec<&MissingSeats> = rooms.iter().filter(|room| room.seats < 0).collect();
-        above.sort_by_key(|room| room.seats);
-        for room in above {
-            let count = wanted.min(-room.seats);
+        let mut above: Vec<&ShareGap> = gaps.iter().filter(|gap| gap.missing < 0).collect();
+        above.sort_by_key(|gap| gap.missing);
+        for gap in above {
+            let count = wanted.min(-gap.missing);
             if count <= 0 {
                 return;
             }
             wanted -= count;
-            self.recall_from(room.node, class, count.cast_unsigned());
+            self.recall_from(gap.node, class, count.cast_unsigned());
         }
     }
 
@@ -202,7 +205,10 @@ impl<'a> MovePlanner<'a> {
         let CandidateNode { id, status, .. } = &self.candidates[node];
         let recalls = self.drafts.get(&node).map_or(0, |draft| draft.recalls);
         let count = count.min(status.recalls_left - recalls);
-        let Some(seats) = class.by_node.get(*id).filter(|_| count > 0) else { return };
+        if count == 0 {
+            return;
+        }
+        let Some(seats) = class.by_node.get(*id) else { return };
         let draft = self.drafts.entry(node).or_default();
         let among: Vec<String> = seats.held.iter().take_while(|seat| draft.recallable.admits(seat)).cloned().collect();
         let count = count.min(among.len());
@@ -211,48 +217,48 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Gives out the free seats: first to their last holders, and then each to the node that lacks the most.
-    fn offer(&mut self, class: &SeatClass, rooms: &mut [MissingSeats]) {
+    fn offer(&mut self, class: &SeatClass, gaps: &mut [ShareGap]) {
         if class.by_node.values().all(|seats| seats.free.is_empty()) {
             return;
         }
         let candidates = self.candidates;
-        let resting: BTreeSet<&String> = rooms.iter().flat_map(|room| &candidates[room.node].status.resting).collect();
-        let room_of: HashMap<&str, usize> = rooms.iter().map(|room| candidates[room.node].id).zip(0..).collect();
+        let resting: BTreeSet<&String> = gaps.iter().flat_map(|gap| &candidates[gap.node].status.resting).collect();
+        let gap_of: HashMap<&str, usize> = gaps.iter().map(|gap| candidates[gap.node].id).zip(0..).collect();
 
         let mut spare = Vec::new();
         for (last_holder, seats) in &class.by_node {
             for seat in &seats.free {
-                let room = if resting.contains(seat) {
+                let gap = if resting.contains(seat) {
                     // Another node tries, even above its share.
-                    let has_not_failed = |room: &MissingSeats| !candidates[room.node].status.resting.contains(seat);
-                    rooms.iter_mut().max_by_key(|room| (has_not_failed(room), room.seats))
+                    let has_not_failed = |gap: &ShareGap| !candidates[gap.node].status.resting.contains(seat);
+                    gaps.iter_mut().max_by_key(|gap| (has_not_failed(gap), gap.missing))
                 } else {
-                    room_of.get(last_holder.as_str()).map(|index| &mut rooms[*index]).filter(|room| room.seats > 0)
+                    gap_of.get(last_holder.as_str()).map(|index| &mut gaps[*index]).filter(|gap| gap.missing > 0)
                 };
-                match room {
-                    Some(room) => self.offer_to(room, seat),
+                match gap {
+                    Some(gap) => self.offer_to(gap, seat),
                     None => spare.push(seat),
                 }
             }
         }
 
-        let mut by_room: BinaryHeap<_> = rooms.iter().zip(0..).map(|(room, at)| (room.seats, Reverse(at))).collect();
+        let mut by_gap: BinaryHeap<_> = gaps.iter().zip(0..).map(|(gap, at)| (gap.missing, Reverse(at))).collect();
         for seat in spare {
-            let Some(mut largest) = by_room.peek_mut() else { return };
-            let (seats, Reverse(at)) = &mut *largest;
-            *seats -= 1;
-            self.offer_to(&mut rooms[*at], seat);
+            let Some(mut largest) = by_gap.peek_mut() else { return };
+            let (missing, Reverse(at)) = &mut *largest;
+            *missing -= 1;
+            self.offer_to(&mut gaps[*at], seat);
         }
     }
 
     /// The seat stays free for a later plan if the node cannot take it yet.
-    fn offer_to(&mut self, room: &mut MissingSeats, seat: &str) {
-        room.seats -= 1;
-        let candidate = &self.candidates[room.node];
+    fn offer_to(&mut self, gap: &mut ShareGap, seat: &str) {
+        gap.missing -= 1;
+        let candidate = &self.candidates[gap.node];
         if candidate.standing == NodeStanding::Expected || candidate.is_busy {
             return;
         }
-        let draft = self.drafts.entry(room.node).or_default();
+        let draft = self.drafts.entry(gap.node).or_default();
         if draft.offered.admits(seat) {
             draft.order.offer.push(seat.to_owned());
         }

@@ -17,7 +17,7 @@ const RELEASES_MAX: usize = 512;
 /// The releases of one balancer.
 pub struct SeatReleases<S: Store> {
     fleet: Coordination<S>,
-    places: Semaphore,
+    permits: Semaphore,
     /// A release got no answer. The others then stop waiting, so that an outage does not take a deadline for each burst.
     unanswered: Notify,
     /// The seats whose release has begun, until the balancer has seen their end.
@@ -26,7 +26,12 @@ pub struct SeatReleases<S: Store> {
 
 impl<S: Store> SeatReleases<S> {
     pub(super) fn new(fleet: Coordination<S>) -> SeatReleases<S> {
-        SeatReleases { fleet, places: Semaphore::new(RELEASES_MAX), unanswered: Notify::new(), begun: Mutex::default() }
+        SeatReleases {
+            fleet,
+            permits: Semaphore::new(RELEASES_MAX),
+            unanswered: Notify::new(),
+            begun: Mutex::default(),
+        }
     }
 
     pub(super) fn has_begun(&self, seat: &str) -> bool {
@@ -40,14 +45,16 @@ impl<S: Store> SeatReleases<S> {
     /// Releases a seat, and returns whether the store has answered. Without an answer, the lease ends after its TTL.
     pub async fn release(&self, lease: Lease<S>) -> bool {
         let env = self.fleet.env();
-        self.begun.lock().extend(lease.handle().resource().name().strip_prefix("seat:").map(str::to_owned));
+        if let Some(seat) = lease.name().strip_prefix("seat:") {
+            self.begun.lock().insert(seat.to_owned());
+        }
         self.fleet.bursts().next().await;
-        let _place = tokio::select! {
+        let _permit = tokio::select! {
             biased;
             () = self.unanswered.notified() => None,
-            place = self.places.acquire() => Some(place),
+            permit = self.permits.acquire() => Some(permit),
         };
-        // It outlasts the election of a leader.
+        // This timeout outlasts the election of a leader.
         let released = env.within(env.now() + self.fleet.lease_ttl() / 3, Box::pin(lease.release())).await;
         let is_answered = matches!(released, Ok(Ok(_)));
         if !is_answered {

@@ -28,8 +28,8 @@ pub(super) struct PendingReports {
     /// When seats were last reported as returned.
     returned_at: Option<Instant>,
     recalled: Vec<String>,
-    /// The number of the last order.
-    order: u64,
+    /// The number of the last order, which each report confirms.
+    last_order: u64,
     /// Whether the last report asked for seats.
     pub(super) has_asked: bool,
     /// How many more seats above its share this node recalls in this sweep.
@@ -45,9 +45,12 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Tells the placer that this node no longer holds a seat.
     pub(super) fn report_returned(&mut self, seat: String) {
         self.reports.returned.push(seat);
-        // No other seat can follow the last one.
-        let last = self.reports.returned_at.filter(|_| !self.seats.is_empty());
-        self.report_at(last.map_or_else(|| self.env.now(), |last| last + RETURN_INTERVAL));
+        let due = match self.reports.returned_at {
+            // Seats that end together share a report. After the last seat, there is none to wait for.
+            Some(last_report) if !self.seats.is_empty() => last_report + RETURN_INTERVAL,
+            Some(_) | None => self.env.now(),
+        };
+        self.report_at(due);
     }
 
     pub(super) fn report(&mut self) {
@@ -59,7 +62,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let status = self.status();
         self.reports.has_asked = status.asks;
         self.election.unanswered_ticks.get_or_insert(0);
-        let age = self.life.map_or(Duration::ZERO, |life| now.since(life.began));
+        let age = self.presence.map_or(Duration::ZERO, |presence| now.since(presence.began));
         let mut unreported = self.reports.returned.len();
         for returned in batches(std::mem::take(&mut self.reports.returned), |seat| seat) {
             unreported -= returned.len();
@@ -78,8 +81,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     fn status(&self) -> BalancerStatus {
         let now = self.env.now();
-        // The work of such a seat may be stuck, and this node could not start it again.
-        let expired = self.seats.iter().filter(|(_, held)| held.lease.state(&self.env) == LeaseState::Expired);
+        // A seat whose lease has expired is reported as resting. Its work may be stuck, so this node could not start it again.
+        let expired = self.seats.iter().filter(|(_, held)| held.tenure.state(&self.env) == LeaseState::Expired);
         // A seat counts as held during its release. A lower count would make the placer list all seats.
         let expired: Vec<&String> =
             expired.map(|(seat, _)| seat).filter(|seat| !self.releases.has_begun(seat)).collect();
@@ -87,15 +90,15 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let mut size = ListSize::default();
         let resting = expired.into_iter().chain(self.resting.keys()).take_while(|seat| size.admits(seat));
         BalancerStatus {
-            token: self.life.map(|life| life.token),
+            token: self.presence.map(|presence| presence.token),
             about: PlacementNode { withdrawn: self.is_withdrawn, ..self.options.about.clone() },
             asks: self.asks_for_seats(),
-            is_newcomer: self.life.is_none_or(|life| now < life.began + self.fleet.lease_ttl()),
+            is_newcomer: self.presence.is_none_or(|presence| now < presence.began + self.fleet.lease_ttl()),
             catalog: self.catalog.as_ref().map(|catalog| catalog.digest),
             epoch: self.catalog.as_ref().and_then(|catalog| catalog.seats.epoch()),
             held,
             recalls_left: self.recalls_left(),
-            order: self.reports.order,
+            order: self.reports.last_order,
             is_claiming: !self.claims.is_idle(),
             resting: resting.cloned().collect(),
         }
@@ -113,7 +116,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     pub(super) fn take_receipt(&mut self, ReportReceipt { placer, wants_catalog }: ReportReceipt) {
         self.follow_placer(placer);
-        if let Some(catalog) = self.catalog.as_ref().filter(|_| wants_catalog) {
+        if wants_catalog && let Some(catalog) = &self.catalog {
             for part in catalog.parts() {
                 self.send_to_placer(BalancerMessage::Catalog(part));
             }
@@ -121,13 +124,15 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     pub(super) fn take_order(&mut self, PlacerOrder { number, offer, releases, recalls }: PlacerOrder) {
-        // The placer repeats an order whose confirmation is lost.
-        if std::mem::replace(&mut self.reports.order, number) != number {
+        // The placer repeats an order whose confirmation is lost. A repetition must not recall further seats.
+        if self.reports.last_order != number {
+            self.reports.last_order = number;
+            // The releases come first, so that the claims write over them without a read.
             self.note_releases(releases);
             for recall in recalls {
                 self.recall(recall);
             }
-            self.claim(offer);
+            self.claim_offered(offer);
         }
         // Otherwise the end of the claims confirms the order, or the next tick.
         if self.claims.is_idle() || !self.reports.recalled.is_empty() {
@@ -137,17 +142,18 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Recalls first the seats that are already stopping, and then the newest idle ones.
     fn recall(&mut self, RecallOrder { count, among }: RecallOrder) {
-        let mut held: Vec<_> = among.into_iter().filter_map(|seat| Some((self.seats.get(&seat)?, seat))).collect();
-        held.sort_by_cached_key(|(held, _)| (self.workload.readiness(&held.state), held.number));
+        let mut candidates: Vec<_> =
+            among.into_iter().filter_map(|seat| Some((self.seats.get(&seat)?, seat))).collect();
+        candidates.sort_by_cached_key(|(held, _)| (self.workload.readiness(&held.state), held.claim_number));
         let why = if self.is_withdrawn { RecallReason::Excluded } else { RecallReason::Surplus };
-        for (held, seat) in held.into_iter().rev().take(count.min(self.recalls_left())) {
+        for (held, seat) in candidates.into_iter().rev().take(count.min(self.recalls_left())) {
             self.workload.recall(&held.state, why);
             self.reports.recalls_left = self.reports.recalls_left.saturating_sub(1);
             self.reports.recalled.push(seat);
         }
     }
 
-    /// Takes what this process knows about the releases of these seats, for a message to the next one.
+    /// Takes what this process knows about the releases of these seats, for a message to the placer or the next holder.
     pub(super) fn pass_on_releases(&self, seats: &[String]) -> KnownReleases {
         let leases = &self.fleet.0.leases;
         let release_of = |seat: &String| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coordproto::placement::obstacle;
 
-use super::election::OtherNodes;
+use super::election::{OtherNodes, PlacerElection};
 use super::{BackgroundResult, Balancer, RecallReason, Workload};
 use crate::coordination::Error;
 use crate::env::Instant;
@@ -41,27 +41,29 @@ pub(super) struct PresenceTenure {
 impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Notes that this node's presence has begun or ended. The node is then a newcomer again.
     pub(super) fn follow_presence(&mut self) {
-        let presence = self.fleet.presence().filter(|presence| presence.state(&self.env) != LeaseState::Expired);
-        let token = presence.map(|presence| presence.epoch());
-        if token == self.life.map(|life| life.token) {
+        let tenure = self.fleet.presence().filter(|tenure| tenure.state(&self.env) != LeaseState::Expired);
+        let token = tenure.map(|tenure| tenure.epoch());
+        if token == self.presence.map(|presence| presence.token) {
             return;
         }
         let now = self.env.now();
         self.resign();
-        // After an outage, the others are about to return too.
-        self.options.may_start_alone &= self.life.is_none();
-        self.life = token.map(|token| PresenceTenure { token, began: now });
-        if self.life.is_some() {
-            self.asks_from = now + SETTLE_TIME;
+        if self.presence.is_some() {
+            // This is not the first presence. After an outage, the others are about to return too.
+            self.options.may_start_alone = false;
+        }
+        self.presence = token.map(|token| PresenceTenure { token, began: now });
+        if self.presence.is_some() {
+            self.asks_for_seats_from = now + SETTLE_TIME;
             self.sweep_at = now;
-            self.election = Default::default();
+            self.election = PlacerElection::default();
         }
         self.report_at(now);
     }
 
     /// Whether this node would claim an offered seat now.
     pub(super) fn asks_for_seats(&self) -> bool {
-        let has_settled = self.life.is_some() && self.env.now() >= self.asks_from;
+        let has_settled = self.presence.is_some() && self.env.now() >= self.asks_for_seats_from;
         has_settled && self.is_ready && !self.is_withdrawn && !self.claims.is_halted && self.reaches_store()
     }
 
@@ -95,14 +97,17 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         self.sweep_at = self.regular_sweep_at;
         self.is_sweeping = true;
         let fleet = self.fleet.clone();
-        self.background.push(Box::pin(async move { BackgroundResult::Names(fleet.names("node").await) }));
+        self.background.push(Box::pin(async move { BackgroundResult::PresentNodes(fleet.names("node").await) }));
     }
 
-    pub(super) fn found_names(&mut self, names: Result<BTreeSet<String>, Error>) {
+    pub(super) fn take_present_nodes(&mut self, names: Result<BTreeSet<String>, Error>) {
         self.is_sweeping = false;
         let present: BTreeSet<String> = match names {
             Ok(names) => names.iter().filter_map(|name| name.strip_prefix("node:")).map(str::to_owned).collect(),
-            Err(error) => return tracing::debug!(%error, "seat_sweep_skipped"),
+            Err(error) => {
+                tracing::debug!(%error, "seat_sweep_skipped");
+                return;
+            }
         };
         let now = self.env.now();
         self.names_read_at = Some(now);
@@ -120,15 +125,20 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     /// Ends the waits of a start if no other node has appeared.
     fn start_if_alone(&mut self) {
-        self.options.may_start_alone &= self.present_nodes.iter().all(|node| node == self.fleet.node());
-        let Some(life) = self.life.filter(|_| self.options.may_start_alone) else { return };
+        if self.present_nodes.iter().any(|node| node != self.fleet.node()) {
+            self.options.may_start_alone = false;
+        }
+        if !self.options.may_start_alone {
+            return;
+        }
+        let Some(presence) = self.presence else { return };
         let now = self.env.now();
-        if now < life.began + ALONE_TIME {
-            self.sweep_at = self.sweep_at.min(life.began + ALONE_TIME);
+        if now < presence.began + ALONE_TIME {
+            self.sweep_at = self.sweep_at.min(presence.began + ALONE_TIME);
             return;
         }
         self.options.may_start_alone = false;
-        self.asks_from = now;
+        self.asks_for_seats_from = now;
         self.become_placer(OtherNodes::Absent);
     }
 

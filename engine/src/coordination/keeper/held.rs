@@ -8,7 +8,7 @@ use coordproto::record::lease::TenureValue;
 use serde_json::Value;
 use tokio::sync::watch;
 
-use super::{KeeperShared, LeaseKeeper, ReservedName};
+use super::{KeeperShared, LeaseEndCause, LeaseKeeper, ReservedName};
 use crate::coordination::waiters;
 use crate::lease::{LeaseState, ReleaseAnswer, RenewAnswer, Tenure};
 use crate::store::Store;
@@ -23,7 +23,7 @@ use crate::store::Store;
 pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::NatsStore>> {
     keeper: LeaseKeeper<S>,
     id: u64,
-    handle: Tenure,
+    tenure: Tenure,
     is_lost: watch::Receiver<bool>,
     released: ReleaseProgress,
     pub(in crate::coordination) reserved: Option<ReservedName<S>>,
@@ -32,31 +32,31 @@ pub struct Lease<S: Store = crate::slots::buckets::Buckets<crate::store::nats::N
 /// How far [`Lease::release`] has come.
 #[derive(Clone, Copy)]
 enum ReleaseProgress {
-    No,
+    NotBegun,
     /// Its future was dropped.
     Begun,
     Unknown,
-    Yes,
+    Answered,
 }
 
 impl<S: Store> Lease<S> {
-    pub(super) fn new(keeper: LeaseKeeper<S>, id: u64, handle: Tenure, is_lost: watch::Receiver<bool>) -> Lease<S> {
-        Lease { keeper, id, handle, is_lost, released: ReleaseProgress::No, reserved: None }
+    pub(super) fn new(keeper: LeaseKeeper<S>, id: u64, tenure: Tenure, is_lost: watch::Receiver<bool>) -> Lease<S> {
+        Lease { keeper, id, tenure, is_lost, released: ReleaseProgress::NotBegun, reserved: None }
     }
 
     /// The name of the lease.
     pub fn name(&self) -> &str {
-        self.handle.resource().name()
+        self.tenure.resource().name()
     }
 
     /// The fencing token. It grows with every holder. A guarded resource must refuse a lower token.
     pub fn token(&self) -> u64 {
-        self.handle.epoch()
+        self.tenure.epoch()
     }
 
     /// Whether the holder may act on the lease now.
     pub fn is_held(&self) -> bool {
-        !*self.is_lost.borrow() && matches!(self.handle.state(&self.keeper.shared.env), LeaseState::Valid { .. })
+        !*self.is_lost.borrow() && matches!(self.tenure.state(&self.keeper.shared.env), LeaseState::Valid { .. })
     }
 
     /// Completes when the lease is lost: another node holds it, or it expired without a reply from the brokers. It
@@ -65,7 +65,7 @@ impl<S: Store> Lease<S> {
         let mut is_lost = self.is_lost.clone();
         tokio::select! {
             biased;
-            () = self.handle.expired(&self.keeper.shared.env) => {}
+            () = self.tenure.expired(&self.keeper.shared.env) => {}
             // The sender is dropped with the entry when the lease ends.
             _ = is_lost.wait_for(|lost| *lost) => {}
         }
@@ -85,12 +85,12 @@ impl<S: Store> Lease<S> {
     /// # Errors
     /// A value that is too large for a record; or unknown: observers may see either value, so call it again.
     pub async fn proclaim(&self, value: &str) -> Result<bool, Error> {
-        self.write_meta(TenureValue::meta(self.handle.owner(), value)).await
+        self.write_meta(TenureValue::meta(self.tenure.owner(), value)).await
     }
 
     /// Returns whether the lease is still held.
     async fn write_meta(&self, meta: Value) -> Result<bool, Error> {
-        let renewed = self.keeper.shared.leases.renew_with(&self.handle, meta).await?;
+        let renewed = self.keeper.shared.leases.renew_with(&self.tenure, meta).await?;
         if renewed == RenewAnswer::Lost {
             self.end();
         }
@@ -104,25 +104,25 @@ impl<S: Store> Lease<S> {
     pub async fn release(mut self) -> Result<bool, Unknown> {
         self.released = ReleaseProgress::Begun;
         let seemed_held = self.end();
-        let release = self.keeper.shared.release(&self.handle, seemed_held, &mut self.reserved).await;
+        let release = self.keeper.shared.release(&self.tenure, seemed_held, &mut self.reserved).await;
         self.released = match release {
-            Ok(_) => ReleaseProgress::Yes,
+            Ok(_) => ReleaseProgress::Answered,
             Err(_) => ReleaseProgress::Unknown,
         };
         Ok(release? == ReleaseAnswer::Released)
     }
 
-    /// The underlying handle, for [`Leases`](crate::lease::Leases).
+    /// The underlying tenure, for [`Leases`](crate::lease::Leases).
     #[doc(hidden)]
     pub fn handle(&self) -> &Tenure {
-        &self.handle
+        &self.tenure
     }
 
     /// Stops the renewals. Returns whether the lease seemed held until now.
     fn end(&self) -> bool {
         // A holder can notice the expiry before the keeper does. Its release then follows a loss.
-        let is_loss = !self.is_held();
-        self.keeper.shared.table.lock().end(self.id, is_loss)
+        let cause = if self.is_held() { LeaseEndCause::Release } else { LeaseEndCause::Loss };
+        self.keeper.shared.table.lock().end(self.id, cause)
     }
 }
 
@@ -131,28 +131,31 @@ impl<S: Store> Drop for Lease<S> {
         let was_lost = *self.is_lost.borrow();
         let seemed_held = self.end();
         let shared = self.keeper.shared.clone();
-        let handle = self.handle.clone();
+        let tenure = self.tenure.clone();
         match self.released {
-            ReleaseProgress::Yes => return,
-            ReleaseProgress::Unknown => return shared.leases.release_later(handle),
-            ReleaseProgress::No if was_lost => {
+            ReleaseProgress::Answered => return,
+            ReleaseProgress::Unknown => {
+                shared.leases.release_later(tenure);
+                return;
+            }
+            ReleaseProgress::NotBegun if was_lost => {
                 // The renewal may still be applied, and keep a record that no work stands behind.
                 let is_abandoned = self.id <= shared.table.lock().abandoned_through;
-                if (handle.is_in_doubt() || handle.needs_release()) && !is_abandoned {
-                    shared.leases.release_later(handle);
-                } else if handle.presence().is_some() {
-                    handle.end();
+                if (tenure.is_in_doubt() || tenure.needs_release()) && !is_abandoned {
+                    shared.leases.release_later(tenure);
+                } else if tenure.presence().is_some() {
+                    tenure.end();
                 }
                 return;
             }
-            ReleaseProgress::No | ReleaseProgress::Begun => {}
+            ReleaseProgress::NotBegun | ReleaseProgress::Begun => {}
         }
         // The name stays reserved until the release, so that the next task gets a lease of its own.
         let mut reserved = self.reserved.take();
         self.keeper.shared.env.detach(async move {
-            if let Err(unknown) = shared.release(&handle, seemed_held, &mut reserved).await {
-                tracing::debug!(resource = %handle.resource(), %unknown, "dropped_lease_not_released");
-                shared.leases.release_later(handle);
+            if let Err(unknown) = shared.release(&tenure, seemed_held, &mut reserved).await {
+                tracing::debug!(resource = %tenure.resource(), %unknown, "dropped_lease_not_released");
+                shared.leases.release_later(tenure);
             }
         });
     }
@@ -163,19 +166,19 @@ impl<S: Store> KeeperShared<S> {
     /// renewal.
     async fn release(
         &self,
-        handle: &Tenure,
+        tenure: &Tenure,
         seemed_held: bool,
         reserved: &mut Option<ReservedName<S>>,
     ) -> Result<ReleaseAnswer, Unknown> {
-        let release = match self.queues.as_ref().filter(|_| !ends_by_age(handle.resource().class())) {
-            Some(queues) => {
+        let release = match &self.queues {
+            Some(queues) if !ends_by_age(tenure.resource().class()) => {
                 let free_name = || drop(reserved.take());
-                Box::pin(waiters::release(queues, &self.leases, handle, free_name)).await?
+                Box::pin(waiters::release(queues, &self.leases, tenure, free_name)).await?
             }
-            None => self.leases.release(handle).await?,
+            Some(_) | None => self.leases.release(tenure).await?,
         };
         if seemed_held && release == ReleaseAnswer::NotHeld {
-            self.table.lock().count_loss(handle);
+            self.table.lock().count_loss(tenure);
         }
         Ok(release)
     }

@@ -26,17 +26,18 @@ impl ReservedNames {
     /// Returns the id of the reservation. `None` while another task has the name.
     fn reserve(&mut self, name: &str) -> Option<u64> {
         if let Some(earlier) = self.reserved.get(name) {
+            let lost = earlier.lost.as_ref()?;
             // The next claim must get a token of its own, because the lost lease may still be released.
-            earlier.lost.as_ref()?.end();
+            lost.end();
         }
         self.last_id += 1;
         self.reserved.insert(name.to_owned(), NameReservation { id: self.last_id, lost: None });
         Some(self.last_id)
     }
 
-    pub(super) fn note_loss(&mut self, lease: &Tenure) {
-        if let Some(reservation) = self.reserved.get_mut(lease.resource().name()) {
-            reservation.lost = Some(lease.clone());
+    pub(super) fn note_loss(&mut self, tenure: &Tenure) {
+        if let Some(reservation) = self.reserved.get_mut(tenure.resource().name()) {
+            reservation.lost = Some(tenure.clone());
         }
     }
 

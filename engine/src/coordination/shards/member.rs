@@ -67,11 +67,13 @@ pub(super) async fn run<S: Store>(
             }
         }
         balancer.leave();
+        // The program no longer picks these up, and only their drop releases them.
         balancer.workload.waiting.clear();
         while !balancer.has_left() {
             balancer.step().await;
         }
     }
+    // The presence ends last, because the placer frees the shards of a member without one.
     membership.send_replace(GroupMembership::Left);
     presence.join().await;
 }

@@ -25,7 +25,7 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// process gets it after a second. Without another one, it comes out of [`Shards::next`](super::Shards::next) again.
 #[must_use = "dropping it gives the shard back"]
 pub struct Shard {
-    lease: Tenure,
+    tenure: Tenure,
     env: Env,
     /// The lease's task waits until this receiver is dropped.
     phase: watch::Receiver<ShardPhase>,
@@ -41,18 +41,18 @@ pub(super) enum ShardPhase {
 impl Shard {
     /// The shard's name.
     pub fn name(&self) -> &str {
-        &self.lease.resource().name()["seat:".len()..]
+        &self.tenure.resource().name()["seat:".len()..]
     }
 
     /// The fencing token. It grows with every holder of this shard. Send it with every write, and let the receiver refuse a
     /// lower one.
     pub fn token(&self) -> u64 {
-        self.lease.epoch()
+        self.tenure.epoch()
     }
 
     /// Whether the worker may act on the shard now. A recalled shard is held until it is dropped or lost.
     pub fn is_held(&self) -> bool {
-        *self.phase.borrow() != ShardPhase::Lost && matches!(self.lease.state(&self.env), LeaseState::Valid { .. })
+        *self.phase.borrow() != ShardPhase::Lost && matches!(self.tenure.state(&self.env), LeaseState::Valid { .. })
     }
 
     /// Whether the worker should begin no new work: the shard is wanted elsewhere, or its lease is lost.
@@ -75,7 +75,7 @@ impl Shard {
         let mut current = self.phase.clone();
         tokio::select! {
             biased;
-            () = self.lease.expired(&self.env) => {}
+            () = self.tenure.expired(&self.env) => {}
             // Without its sender, no task keeps the lease either.
             _ = current.wait_for(|now| *now >= phase) => {}
         }
@@ -105,8 +105,9 @@ impl<S: Store> Workload<S> for ShardGrants {
         releases: Arc<SeatReleases<S>>,
         is_leaving: bool,
     ) -> (Self::Held, BoxFuture<'static, WorkEnd>) {
-        let (held, phase) = watch::channel(if is_leaving { ShardPhase::Recalled } else { ShardPhase::Held });
-        let shard = Shard { lease: lease.handle().clone(), env: self.env.clone(), phase };
+        let first_phase = if is_leaving { ShardPhase::Recalled } else { ShardPhase::Held };
+        let (held, phase) = watch::channel(first_phase);
+        let shard = Shard { tenure: lease.handle().clone(), env: self.env.clone(), phase };
         // A program that has left takes no shard, and the drop gives it back.
         if !is_leaving {
             self.waiting.push(shard, self.env.now());
@@ -125,11 +126,20 @@ impl<S: Store> Workload<S> for ShardGrants {
     }
 }
 
+/// Moves a shard to a later phase. It never goes back, so a repeated recall cannot hide a loss.
 fn advance(phase: &watch::Sender<ShardPhase>, to: ShardPhase) {
-    phase.send_if_modified(|now| std::mem::replace(now, to.max(*now)) < to);
+    phase.send_if_modified(|current| {
+        let is_later = to > *current;
+        if is_later {
+            *current = to;
+        }
+        is_later
+    });
 }
 
 /// Keeps the lease until the program drops the shard, and then releases it.
+///
+/// A recall alone releases nothing, because the next holder must not start while this worker still runs.
 async fn keep<S: Store>(
     env: Env,
     lease: Lease<S>,
@@ -143,10 +153,12 @@ async fn keep<S: Store>(
             tracing::debug!(shard = lease.name(), "shard_lease_lost");
             return WorkEnd::by_loss(&lease, &env);
         }
+        // The `Shard` owns the receiver, so the program has dropped it.
         () = phase.closed() => {}
     }
+    // A recalled shard passes at once. One that was dropped without a recall stays held for the pause.
     let mut recall = phase.subscribe();
-    let _either =
+    let _recalled_or_paused =
         env.within(env.now() + RESTART_PAUSE, recall.wait_for(|now| *now >= ShardPhase::Recalled)).await.map(drop);
     let ended = if *phase.borrow() >= ShardPhase::Recalled { WorkEnd::Released } else { WorkEnd::ByItself };
     if ended == WorkEnd::ByItself {

@@ -21,27 +21,37 @@ pub(super) struct WaitingShards(Mutex<UndeliveredShards>);
 
 #[derive(Default)]
 struct UndeliveredShards {
-    /// Each with the time of its grant, the oldest first.
-    shards: VecDeque<(Instant, Shard)>,
+    /// The oldest first.
+    shards: VecDeque<GrantedShard>,
     is_program_asking: bool,
+}
+
+struct GrantedShard {
+    granted_at: Instant,
+    shard: Shard,
 }
 
 impl WaitingShards {
     pub(super) fn push(&self, shard: Shard, now: Instant) {
-        self.0.lock().shards.push_back((now, shard));
+        self.0.lock().shards.push_back(GrantedShard { granted_at: now, shard });
     }
 
     /// The oldest shard that is worth a worker. It gives the recalled ones back.
     pub(super) fn pick_up(&self) -> Option<Shard> {
         let mut waiting = self.0.lock();
         waiting.is_program_asking = true;
-        std::iter::from_fn(|| waiting.shards.pop_front()).map(|(_, shard)| shard).find(|shard| !shard.is_recalled())
+        while let Some(GrantedShard { shard, .. }) = waiting.shards.pop_front() {
+            if !shard.is_recalled() {
+                return Some(shard);
+            }
+        }
+        None
     }
 
     /// Whether the program picks shards up. If one has waited too long, this gives them all back.
     pub(super) fn is_program_asking(&self, now: Instant) -> bool {
         let mut waiting = self.0.lock();
-        if waiting.shards.front().is_some_and(|(granted_at, _)| now.since(*granted_at) >= PICKUP_TIMEOUT) {
+        if waiting.shards.front().is_some_and(|oldest| now.since(oldest.granted_at) >= PICKUP_TIMEOUT) {
             tracing::warn!(shards = waiting.shards.len(), "shards_not_picked_up");
             waiting.shards.clear();
             waiting.is_program_asking = false;

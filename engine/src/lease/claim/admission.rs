@@ -34,7 +34,7 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         };
         let predecessor = found.as_ref().map_or(ReplacedVersion::ABSENT, |found| ReplacedVersion {
             revision: found.revision,
-            epoch: found.token(),
+            token: found.token(),
         });
         let Some((found, record)) = found.as_ref().and_then(|found| Some((found, found.record.as_ref()?))) else {
             self.check_absence()?;
@@ -47,8 +47,8 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         }
         let is_live = found.live && !inner.presence_has_ended(found).await?;
         match step(Some(record), is_live, &self.terms.owner) {
-            ClaimStep::Refuse { by, epoch } => Ok(self.refuse(by, epoch)),
-            ClaimStep::Extend { epoch } => self.admit_own(found, record, epoch).await,
+            ClaimStep::Refuse { by, epoch: token } => Ok(self.refuse(by, token)),
+            ClaimStep::Extend { epoch: token } => self.admit_own(found, record, token).await,
             ClaimStep::Win => {
                 if record.owner.is_some() && record.under.is_none() {
                     self.check_absence()?;
@@ -68,10 +68,11 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         Ok(())
     }
 
-    fn refuse(&self, by: &str, epoch: Option<u64>) -> ClaimAdmission {
+    fn refuse(&self, by: &str, token: Option<u64>) -> ClaimAdmission {
         // The caller will probably ask again, and a write would only be refused.
         self.inner.expect(&self.terms.resource, ExpectedRecord::SomeRecord);
-        ClaimAdmission::EndsRound(RoundOutcome::Done(LeaseClaim::Refused(Refusal::Held { by: by.to_owned(), epoch })))
+        let refusal = Refusal::Held { by: by.to_owned(), epoch: token };
+        ClaimAdmission::EndsRound(RoundOutcome::Done(LeaseClaim::Refused(refusal)))
     }
 
     /// Decides about a live record that another claim of the same owner has written.
@@ -79,18 +80,18 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         &mut self,
         found: &FoundRecord,
         record: &LeaseRecord,
-        epoch: u64,
+        token: u64,
     ) -> Result<ClaimAdmission, Error> {
         self.expects_progress = true;
-        let replaces = ClaimAdmission::Replaces(ReplacedVersion { revision: found.revision, epoch: Some(epoch) });
-        let standing = self.inner.tenures.standing(&self.terms.resource, epoch, &self.inner.env);
+        let replaces = ClaimAdmission::Replaces(ReplacedVersion { revision: found.revision, token: Some(token) });
+        let standing = self.inner.tenures.standing(&self.terms.resource, token, &self.inner.env);
         if standing == TenureStanding::Over {
             // The holder has stopped, but the broker has not removed the record yet. A new tenure needs a new token.
             return Ok(replaces);
         }
         if record.under.is_some() {
             // Extending a bound seat would shorten its TTL. If the reply were lost, the holder would still trust the long one.
-            return Ok(self.refuse(&self.terms.owner, Some(epoch)));
+            return Ok(self.refuse(&self.terms.owner, Some(token)));
         }
         if self.mode == ClaimMode::Reserved && standing == TenureStanding::Unknown {
             // That claim has failed or was dropped. Its rollback spares this claim's write, which so needs its own.
@@ -104,11 +105,11 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         {
             return Ok(replaces);
         }
-        self.extend(found.revision, record, epoch).await.map(ClaimAdmission::EndsRound)
+        self.extend(found.revision, record, token).await.map(ClaimAdmission::EndsRound)
     }
 
     /// Gives a new deadline to the lease that this claim's owner already holds.
-    async fn extend(&mut self, over: u64, record: &LeaseRecord, epoch: u64) -> Result<RoundOutcome, Error> {
+    async fn extend(&mut self, found_revision: u64, record: &LeaseRecord, token: u64) -> Result<RoundOutcome, Error> {
         let env = &self.inner.env;
         let terms = self.terms;
         let meta = match self.mode {
@@ -123,7 +124,7 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
         let value = LeaseRecord { claim, ttl_ms, protocol: PROTOCOL, meta, ..record.clone() }.encode();
         let base = self.base.last_known();
         let sent = SendTime::now(env);
-        Ok(match self.put_record(value.clone(), over).await? {
+        Ok(match self.put_record(value.clone(), found_revision).await? {
             // The reply took a whole TTL, so the lease may have expired already.
             PutAnswer::Stored(_) if env.now() >= sent.at + terms.ttl => {
                 self.landing = Landing::InFlight;
@@ -131,7 +132,7 @@ impl<B: Bucket> ClaimAttempt<'_, B> {
             }
             PutAnswer::Stored(revision) => {
                 let restarts = self.restarts();
-                self.grant(epoch, LastWrite { ttl: terms.ttl, restarts, revision, value, sent, next_sent: None, base })
+                self.grant(token, LastWrite { ttl: terms.ttl, restarts, revision, value, sent, next_sent: None, base })
             }
             PutAnswer::Conflict(found) => RoundOutcome::Retry(RoundStart::Found(found)),
         })

@@ -18,7 +18,7 @@ use crate::metrics::answers::OperationEnd;
 use crate::store::Store;
 
 /// The most claims in one burst. A larger one would wait in the connection's queue, and use up its deadline there.
-const BURST: usize = 512;
+const CLAIMS_PER_BURST: usize = 512;
 
 impl<S: Store> Leases<S> {
     /// Claims many resources, in bursts of up to 512. The answers are in the order of the requests.
@@ -47,37 +47,37 @@ impl<S: Store> Leases<S> {
         claim: impl Fn(&'a LeaseRequest) -> F,
     ) -> Vec<Result<LeaseClaim, Error>> {
         let mut answers = Vec::with_capacity(requests.len());
-        self.claim_in_bursts(requests, claim, |place, answer| answers.push((place, answer))).await;
-        answers.sort_unstable_by_key(|(place, _)| *place);
+        self.claim_in_bursts(requests, claim, |index, answer| answers.push((index, answer))).await;
+        answers.sort_unstable_by_key(|(index, _)| *index);
         answers.into_iter().map(|(_, answer)| answer).collect()
     }
 
-    /// Runs `claim` for each request. `answered` gets each answer as soon as it is known, with its request's place.
+    /// Runs `claim` for each request. `answered` gets each answer as soon as it is known, with its request's index.
     pub(crate) async fn claim_in_bursts<'a, T, F: Future<Output = Result<T, Error>>>(
         &self,
         requests: &'a [LeaseRequest],
         claim: impl Fn(&'a LeaseRequest) -> F,
         mut answered: impl FnMut(usize, Result<T, Error>),
     ) {
-        let mut places = 0..requests.len();
+        let mut indexes = 0..requests.len();
         let mut has_timed_out = false;
-        for burst in requests.chunks(BURST) {
+        for burst in requests.chunks(CLAIMS_PER_BURST) {
             self.inner.read_ahead(burst).await;
             let mut claims = FuturesUnordered::new();
-            for (terms, place) in burst.iter().zip(&mut places) {
-                claims.push(claim(terms).map(move |answer| (place, answer)));
+            for (terms, index) in burst.iter().zip(&mut indexes) {
+                claims.push(claim(terms).map(move |answer| (index, answer)));
             }
-            while let Some((place, answer)) = claims.next().await {
+            while let Some((index, answer)) = claims.next().await {
                 has_timed_out |= matches!(answer, Err(Error::Unknown(Unknown { cause: Cause::Timeout, .. })));
-                answered(place, answer);
+                answered(index, answer);
             }
             // Each further burst would probably wait for a whole deadline too.
             if has_timed_out {
                 break;
             }
         }
-        for place in places {
-            answered(place, Err(self.unsent(&requests[place])));
+        for index in indexes {
+            answered(index, Err(self.unsent(&requests[index])));
         }
     }
 

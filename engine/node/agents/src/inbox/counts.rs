@@ -1,6 +1,7 @@
 //! The stored counts of a seat's attempts. Changes that come during a write share the next one.
 //!
-//! A count belongs to the first delivery of a turn. Each attempt has a random number, so that a repeated write counts once.
+//! A count belongs to the first delivery of a turn. Each attempt has a random number, so that a repeated write counts
+//! once.
 //!
 //! Uses the slot `inbox`. Tests: `inbox/tests.rs` and `inbox/tests/lanes.rs`.
 

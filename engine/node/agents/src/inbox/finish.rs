@@ -37,7 +37,8 @@ struct PendingRemoval {
 }
 
 impl PendingRemovals {
-    /// Stores the outcome, and then removes the deliveries. A crash in between leaves deliveries that the next holder skips.
+    /// Stores the outcome, and then removes the deliveries. A crash in between leaves deliveries that the next holder
+    /// skips.
     ///
     /// In a burst, it returns once the outcome is stored, and the removal stays pending.
     pub(super) async fn conclude_and_remove(

@@ -1,7 +1,8 @@
 //! Decides whether the node accepts a message or a webhook. What it refuses is not stored.
 //!
-//! Intake needs no signing secret, except for Slack's challenge: the node's duty `ingress` verifies what was stored. Uses the limits of the
-//! slot `inbox`. Tests: `inbox/intake/tests.rs`, `engine/node/src/tests/inbox/webhooks.rs`, `engine/node/tests/http/deliveries.rs`.
+//! Intake needs no signing secret, except for Slack's challenge: the node's duty `ingress` verifies what was stored.
+//! Uses the limits of the slot `inbox`. Tests: `inbox/intake/tests.rs`, `engine/node/src/tests/inbox/webhooks.rs`,
+//! `engine/node/tests/http/deliveries.rs`.
 
 pub mod body;
 pub mod conversation;

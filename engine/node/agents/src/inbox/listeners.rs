@@ -19,7 +19,8 @@ use super::{SUBJECT, subject};
 /// This many seats of a node always get a subscription of their own.
 const OWN_SUBSCRIPTIONS_MIN: usize = 1024;
 
-/// So does one part in this many of the company's seats. Fewer than this many nodes can then use the shared subscription.
+/// So does one part in this many of the company's seats. Fewer than this many nodes can then use the shared
+/// subscription.
 const COMPANY_PARTS: usize = 8;
 
 /// The subscriptions of a node's seats.

@@ -78,7 +78,8 @@ impl<'a> SeatValve<'a> {
         }
     }
 
-    /// Counts an attempt of a seat that runs `concurrency` at once. After an error it must not begin, and its permit may be spent.
+    /// Counts an attempt of a seat that runs `concurrency` at once. After an error it must not begin, and its permit
+    /// may be spent.
     pub(super) async fn pass(
         &self,
         fleet_store: &FleetStore,

@@ -258,7 +258,8 @@ impl<'a> InboxWorker<'a> {
         Ok(starts)
     }
 
-    /// Reads only the announced deliveries if nothing older waits and no announcement was lost. Otherwise reads the index.
+    /// Reads only the announced deliveries if nothing older waits and no announcement was lost. Otherwise reads the
+    /// index.
     async fn read_inbox(
         &mut self,
         skipped: &BTreeSet<Lane>,

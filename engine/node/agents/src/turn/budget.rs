@@ -115,7 +115,7 @@ impl TurnBudget<'_> {
             PendingCharge(Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
         let mut charge = pending.wait(self.env, self.fleet_store.allow_for_distance(SLOW_CHARGE_TIME, 6)).await;
         if charge.is_none() {
-            // The other turns of this node must stop spending now, and not only when this charge times out.
+            // The other turns of this node must check the store from now on, and not only after the timeout.
             self.unanswered.note(self.seat, false, self.env.now());
             charge = pending.wait(self.env, failover::OVER_WITHIN).await;
         }

@@ -139,7 +139,8 @@ impl<'a> TurnJournal<'a> {
         if is_lost { Err(AttemptStop::Fenced) } else { Ok(()) }
     }
 
-    /// Resumes a turn: reads its entries, and writes this holder's token, so that later writes of an earlier holder conflict.
+    /// Resumes a turn: reads its entries, and writes this holder's token, so that later writes of an earlier holder
+    /// conflict.
     pub async fn resume(&mut self, mut turn: Turn) -> Result<(), AttemptStop> {
         self.entries = self.fleet_store.inbox().entries(self.seat.handle(), &turn.id).await?;
         if !self.knows_head() {
@@ -180,7 +181,8 @@ impl<'a> TurnJournal<'a> {
         Ok(try_join_all(requests).await?.into_iter().flatten().collect())
     }
 
-    /// Opens the journal before a turn's first call. It is the last check that no other attempt has run these deliveries.
+    /// Opens the journal before a turn's first call. It is the last check that no other attempt has run these
+    /// deliveries.
     pub(super) async fn open(&mut self, deliveries: &[Delivery]) -> Result<(), AttemptStop> {
         let turn = Turn::of(self.env.random(), self.seat.handle(), deliveries);
         let knew_head = self.knows_head();
@@ -260,7 +262,8 @@ impl<'a> TurnJournal<'a> {
         Ok(())
     }
 
-    /// Ends the journal, after its deliveries have left the inbox. This holder has stored `concluded` of their outcomes.
+    /// Ends the journal, after its deliveries have left the inbox. This holder has stored `concluded` of their
+    /// outcomes.
     pub async fn close(&mut self, concluded: usize) -> Result<(), AttemptStop> {
         let Some(Turn { id, deliveries, .. }) = self.turn().cloned() else { return Ok(()) };
         if concluded < deliveries.len() {
@@ -269,8 +272,8 @@ impl<'a> TurnJournal<'a> {
                 return self.park().await;
             }
         }
-        // The head goes first: a new holder that took the journal needs the entries. It lists the turn as ended, so that
-        // the next holder removes the entries if this one dies.
+        // The head goes first: a new holder that took the journal needs the entries. It lists the turn as ended, so
+        // that the next holder removes the entries if this one dies.
         self.write_head(|head| {
             head.set_turn(&id, None);
             head.set_ended(&id, true);
@@ -314,7 +317,8 @@ impl<'a> TurnJournal<'a> {
         try_join_all(requests).await
     }
 
-    /// Repeats a request until the store has answered, so that no paid answer and no result is lost. The loss of the seat cuts it off.
+    /// Repeats a request until the store has answered, so that no paid answer and no result is lost. The loss of the
+    /// seat cuts it off.
     pub(super) async fn until_answered<T, F: Future<Output = Result<T, Error>>>(
         &self,
         request: impl Fn() -> F,

@@ -1,10 +1,11 @@
 //! One run of a seat's agent: the waiting deliveries go in, and a reply comes out.
 //!
-//! [`Turns::attempt`] checks that the seat may work, and takes the applied company once. `rounds` then alternates between
-//! the model (`requests`, `budget`) and its tools (`toolbox`), keeps each step in the `journal`, and ends with the `history`.
-//! The [inbox](crate::inbox) stores the outcome.
+//! [`Turns::attempt`] checks that the seat may work, and takes the applied company once. `rounds` then alternates
+//! between the model (`requests`, `budget`) and its tools (`toolbox`), keeps each step in the `journal`, and ends with
+//! the `history`. The [inbox](crate::inbox) stores the outcome.
 //!
-//! Uses [`crewlet_state::applied`], [`crate::mcp`] and a chat-completions provider. Tests: `turn/tests`, and in each file.
+//! Uses [`crewlet_state::applied`], [`crate::mcp`] and a chat-completions provider. Tests: `turn/tests`, and in each
+//! file.
 
 mod budget;
 mod client;

@@ -1,7 +1,7 @@
 //! When an attempt sends the writes that no caller waits for: its marks at the start, and its records at the end.
 //!
-//! A *mark* is a record that shows after a crash that the attempt had begun: its count of failures, and the crash brake.
-//! A short first attempt needs none, so marks wait for a burst, or until the turn is about to have an effect.
+//! A *mark* is a record that shows after a crash that the attempt had begun: its count of failures, and the crash
+//! brake. A short first attempt needs none, so marks wait for a burst, or until the turn is about to have an effect.
 //!
 //! See "What rides in a burst" in `docs/internals/delivery.md`. Uses
 //! [`engine::bursts`]. Tests: in this file, and `turn/tests/costs.rs`.

@@ -121,8 +121,8 @@ pub(super) async fn run(
                 });
                 let is_near_ceiling = budget.is_near_ceiling(tokens);
                 if !has_calls && journal.turn().is_none() {
-                    // A turn without tools stores no journal. So only the outcome must follow the charge, and the history is
-                    // written beside it.
+                    // A turn without tools stores no journal. So only the outcome must follow the charge, and the
+                    // history is written beside it.
                     let write_history = async {
                         pace.until_burst().await;
                         round.at = env.wall();

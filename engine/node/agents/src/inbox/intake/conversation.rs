@@ -1,6 +1,7 @@
 //! Derives the conversation of a verified webhook from its body.
 //!
-//! Uses the integration's `conversation`, or else its scheme. Tests: in this file, and `engine/node/src/tests/inbox/conversations.rs`.
+//! Uses the integration's `conversation`, or else its scheme. Tests: in this file, and
+//! `engine/node/src/tests/inbox/conversations.rs`.
 
 use nodeproto::company::{Company, KeySource, Scheme};
 use nodeproto::record::conversation::ConversationKey;

@@ -1,6 +1,7 @@
 //! Tells the repeat of a delivery from another use of its id, which would get no turn and lead to the first one's reply.
 //!
-//! Uses the slots `inbox` and `ledger`. Tests: `engine/node/src/tests/inbox/ids.rs` and `engine/node/tests/http/deliveries.rs`.
+//! Uses the slots `inbox` and `ledger`. Tests: `engine/node/src/tests/inbox/ids.rs` and
+//! `engine/node/tests/http/deliveries.rs`.
 
 use coordproto::answer::{BadArgument, Error};
 use crewlet_state::fleet_store::FleetStore;

@@ -68,7 +68,8 @@ pub(super) enum KeyFailure {
 }
 
 impl KeyFailure {
-    /// Of the failures of several keys, the heaviest counts. A key with which the request may still work outweighs the others.
+    /// Of the failures of several keys, the heaviest counts. A key with which the request may still work outweighs the
+    /// others.
     fn weight(&self) -> u8 {
         match self {
             KeyFailure::Request { failure, .. } if failure.may_pass() => 4,
@@ -92,7 +93,7 @@ impl AttemptRequests<'_> {
         for (index, key) in keys.iter().enumerate() {
             let is_last_key = index + 1 == keys.len();
             match self.ask_with(key, request, is_last_key).await {
-                // Another key is worth a try only after a rate limit or a refusal of the key, and only if nothing was billed.
+                // Another key is worth a try only if nothing was billed, and only after a rate limit or a probe.
                 Err(KeyFailure::Request { failure, is_oversized })
                     if failure.tokens > 0 || !(request.needs_probe || failure.is_rate_limit) =>
                 {
@@ -101,8 +102,8 @@ impl AttemptRequests<'_> {
                 ended @ (Ok(_) | Err(KeyFailure::Stop(_))) => return ended,
                 Err(key_failure) => key_failures.push(key_failure),
             }
-            if key_failures.iter().filter(|key_failure| !matches!(key_failure, KeyFailure::Open(_))).count() == KEYS_MAX
-            {
+            let refusals = key_failures.iter().filter(|key_failure| !matches!(key_failure, KeyFailure::Open(_)));
+            if refusals.count() == KEYS_MAX {
                 break;
             }
         }
@@ -255,7 +256,8 @@ impl AttemptRequests<'_> {
         Err(KeyFailure::Open(failure))
     }
 
-    /// Reserves for an answer of `answer_tokens` tokens, and sends once. It charges a probe, and an answer that did not arrive.
+    /// Reserves for an answer of `answer_tokens` tokens, and sends once. It charges a probe, and an answer that did not
+    /// arrive.
     async fn send(
         &mut self,
         key: &ProviderKey,

@@ -7,11 +7,12 @@
 //! A seat moves from one node to another in these steps:
 //!
 //! 1. A node below its share reports that it asks for seats (`reports`).
-//! 2. The placer compares its `map` of the holders with the shares (`plan`), and orders a node above its share to recall
-//!    seats (`placer`).
-//! 3. That node [asks the work to stop](Workload::recall). It keeps renewing the lease until the work has stopped, and then
-//!    releases it (`releases`).
-//! 4. It reports the seat as returned, with the revision of the release. The placer offers the seat to the node that asks.
+//! 2. The placer compares its `map` of the holders with the shares (`plan`), and orders a node above its share to
+//!    recall seats (`placer`).
+//! 3. That node [asks the work to stop](Workload::recall). It keeps renewing the lease until the work has stopped, and
+//!    then releases it (`releases`).
+//! 4. It reports the seat as returned, with the revision of the release. The placer offers the seat to the node that
+//!    asks.
 //! 5. That node claims the lease, gets a higher fencing token, and [starts the work](Workload::start) (`claims`).
 //!
 //! A dead node skips steps 2 and 3, and reports nothing. The placer frees its seats when a `sweep` no longer finds its

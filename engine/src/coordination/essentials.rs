@@ -25,7 +25,8 @@ impl<S: Store> Coordination<S> {
     /// Requests a lease, without waiting for its holder. The engine renews it until it is released, dropped or lost.
     ///
     /// A name is `class:name`, for example `lock:report`. The TTL of a seat or a node is at most
-    /// [`CoordinationOptions::lease_ttl`](super::CoordinationOptions::lease_ttl). Any other TTL is at most three hours. Each is in whole milliseconds.
+    /// [`CoordinationOptions::lease_ttl`](super::CoordinationOptions::lease_ttl). Any other TTL is at most three hours.
+    /// Each is in whole milliseconds.
     ///
     /// # Errors
     /// An invalid name or TTL; or unknown. After an unknown, the engine releases a lease that the broker may have granted.

@@ -183,7 +183,7 @@ impl<S: Store> Coordination<S> {
             None => self.0.leases.claim_as(terms, ClaimMode::Reserved).await,
         };
         Ok(match claim? {
-            LeaseClaim::Held(handle) => Acquire::Held(self.keep(handle, terms.ttl, reserved)),
+            LeaseClaim::Held(tenure) => Acquire::Held(self.keep(tenure, terms.ttl, reserved)),
             LeaseClaim::Refused(refusal) => Acquire::Refused(refusal),
         })
     }
@@ -198,8 +198,8 @@ impl<S: Store> Coordination<S> {
     }
 
     /// Renews a granted lease from now on.
-    fn keep(&self, handle: Tenure, ttl: Duration, reserved: ReservedName<S>) -> Lease<S> {
-        let mut lease = self.0.keeper.keep(handle, ttl);
+    fn keep(&self, tenure: Tenure, ttl: Duration, reserved: ReservedName<S>) -> Lease<S> {
+        let mut lease = self.0.keeper.keep(tenure, ttl);
         lease.reserved = Some(reserved);
         lease
     }

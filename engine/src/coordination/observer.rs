@@ -165,7 +165,9 @@ impl<S: Store> ObservedElection<S> {
             Ok(view) => view,
             Err(StoreError::Unknown(unknown)) => {
                 self.next_read.at = env.now() + RETRY_INTERVAL;
-                self.next_read.follows_events &= self.events.is_some();
+                if self.events.is_none() {
+                    self.next_read.follows_events = false;
+                }
                 return Err(unknown);
             }
             Err(StoreError::BadArgument(error)) => unreachable!("`observe` has checked the name: {error}"),

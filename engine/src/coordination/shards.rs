@@ -1,8 +1,8 @@
 //! Shares named shards among the processes of a group, each as a lease with a fencing token.
 //!
 //! A group is a fleet of its own below a prefix of the bucket `duties`, and a shard is a seat there.
-//! `member` runs the [`balancer`](super::balancer), whose header has the steps of a move. `shard` keeps each granted lease
-//! until its worker drops it, and `waiting` passes the grants to the program.
+//! `member` runs the [`balancer`](super::balancer), whose header has the steps of a move. `shard` keeps each granted
+//! lease until its worker drops it, and `waiting` passes the grants to the program.
 //!
 //! Tests: `engine/tests/engine/shards.rs`, `loadgen shards`.
 

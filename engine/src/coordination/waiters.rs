@@ -197,7 +197,7 @@ impl<S: Store> WaitingRequest<'_, S> {
         let mut owner_checked_at = env.now();
         let mut pause = self.queues().peers().allow(NEW_WAITER_PAUSE, 1);
         loop {
-            let _late = env.within(self.until, waiter.front()).await;
+            let _late = env.within(self.until, waiter.until_first_of_node()).await;
             if (self.is_stopping)() {
                 return Err(WaitError::Stopping);
             }
@@ -208,7 +208,7 @@ impl<S: Store> WaitingRequest<'_, S> {
             let answer = match cue {
                 Some(cue) => {
                     let claim = Box::pin(self.claim(Some(FirstInLine { waiter: &waiter, cue })));
-                    waiter.staying(claim).await.map(Some)
+                    waiter.keep_place_during(claim).await.map(Some)
                 }
                 None if env.now() >= self.until => self.claim(None).await.map(Some),
                 None if env.now() < owner_checked_at + CHECK_OWNER_INTERVAL => continue,
@@ -234,7 +234,7 @@ impl<S: Store> WaitingRequest<'_, S> {
             waiter.set_stalled(false);
             let Some(answer) = answer else { continue };
             if let Some(token) = answer.token() {
-                waiter.granted(token);
+                waiter.note_grant(token);
             }
             if answer.token().is_some() || env.now() >= self.until {
                 return Ok(answer);
@@ -267,7 +267,7 @@ impl<S: Store> WaitingRequest<'_, S> {
                 Ok(name) => reserved = Some(name),
                 Err(refusal) => {
                     if let Some(FirstInLine { waiter, .. }) = first {
-                        waiter.stay();
+                        waiter.keep_place();
                     }
                     return Ok(ClaimAnswer { claim: LeaseClaim::Refused(refusal), reserved });
                 }
@@ -317,7 +317,7 @@ impl<S: Store> WaitingRequest<'_, S> {
             }
         };
         if matches!(claim, LeaseClaim::Refused(_)) {
-            waiter.stay();
+            waiter.keep_place();
             leases.prepare_claim(self.terms);
         }
         Ok(claim)

@@ -43,13 +43,27 @@ pub struct Watch<S: Store = Buckets<NatsStore>> {
     statuses: Vec<Option<Value>>,
     /// What the follower reports.
     interest: ChangeInterest,
-    /// The earliest and the latest start of the next listing.
-    next: (Instant, Instant),
+    next: ListingWindow,
     follower: AssertUnwindSafe<Option<ChangeFollower>>,
     follows_from: Instant,
     /// From this instant on, the next listing asks a quorum.
     quorum_due: Instant,
     running: AssertUnwindSafe<Option<RunningListing>>,
+}
+
+/// When the next listing starts.
+#[derive(Clone, Copy)]
+struct ListingWindow {
+    /// A change that the follower reports starts it at this time or later.
+    earliest: Instant,
+    /// Without a change, it starts at this time.
+    latest: Instant,
+}
+
+impl ListingWindow {
+    fn at(start: Instant) -> ListingWindow {
+        ListingWindow { earliest: start, latest: start }
+    }
 }
 
 /// A listing in a task of its own. Otherwise a caller that often drops its future would never see one end.
@@ -74,7 +88,7 @@ impl<S: Store> Watch<S> {
             seen: None,
             statuses: Vec::new(),
             interest: ChangeInterest::Values,
-            next: (now, now),
+            next: ListingWindow::at(now),
             follower: AssertUnwindSafe(None),
             follows_from: now,
             quorum_due: now,
@@ -112,30 +126,34 @@ impl<S: Store> Watch<S> {
                 // The call that began it was dropped long ago.
                 continue;
             }
-            let was_routine = began >= self.next.1;
+            let was_routine = began >= self.next.latest;
             let latest = began + CONFIRM_INTERVAL;
-            self.next = (latest, latest);
+            self.next = ListingWindow::at(latest);
             let listed = leases?;
             if is_by_quorum {
                 self.quorum_due = began + QUORUM_INTERVAL;
             }
             let pause = LIST_PAUSE_PER_LEASE.mul_f64(listed.len() as f64).clamp(LIST_PAUSE, CONFIRM_INTERVAL);
-            self.follower.take_if(|_| pause == CONFIRM_INTERVAL);
+            if pause == CONFIRM_INTERVAL {
+                // A class of this size is listed only at that interval, so a follower could start no listing sooner.
+                *self.follower = None;
+            }
             let due = self.follower.as_ref().map(|follower| follower.next_read((began, &listed), CONFIRM_INTERVAL));
-            self.next = (began + pause, due.unwrap_or(latest));
+            self.next = ListingWindow { earliest: began + pause, latest: due.unwrap_or(latest) };
             let holders: Vec<(Resource, u64)> = listed.iter().map(|view| (view.resource.clone(), view.epoch)).collect();
             let statuses = listed.iter().map(|view| &view.meta);
             let has_new_status = interest == ChangeInterest::Statuses && !statuses.clone().eq(&self.statuses);
             if !has_new_status && self.seen.as_ref() == Some(&holders) {
                 if was_routine && due == Some(latest) {
                     // The long pause limits what a busy class costs. At rest it would only delay the next change.
-                    self.next = (began + LIST_PAUSE, latest);
+                    self.next = ListingWindow { earliest: began + LIST_PAUSE, latest };
                 }
                 continue;
             }
             if !is_by_quorum {
+                // A deposed leader may have shown this change, so a quorum must confirm it first.
                 self.quorum_due = now;
-                self.next = (now, now);
+                self.next = ListingWindow::at(now);
                 continue;
             }
             if self.follower.is_none() {
@@ -168,8 +186,7 @@ impl<S: Store> Watch<S> {
         let leases = self.coordination.0.leases.clone();
         let class = self.class.clone();
         let began = env.now();
-        let (_, latest) = self.next;
-        let follower_saw_change = began < latest;
+        let follower_saw_change = began < self.next.latest;
         let is_by_quorum = follower_saw_change || began >= self.quorum_due;
         let (finished, result) = oneshot::channel();
         let task = self.coordination.0.env.spawn(async move {
@@ -185,7 +202,7 @@ impl<S: Store> Watch<S> {
 
     async fn until_due(&mut self) {
         let env = &self.coordination.0.env;
-        let (earliest, latest) = self.next;
+        let ListingWindow { earliest, latest } = self.next;
         if self.follower.is_none() && earliest < latest && env.now() >= self.follows_from {
             *self.follower = Some(self.coordination.0.leases.follower(self.class.filter(), self.interest));
         }
@@ -194,7 +211,10 @@ impl<S: Store> Watch<S> {
             match follower.until_changed(latest).await {
                 Ok(()) => return,
                 // The listings find every change without it, and report an outage.
-                Err(_) => (*self.follower, self.follows_from) = (None, env.now() + FOLLOW_PAUSE),
+                Err(_) => {
+                    *self.follower = None;
+                    self.follows_from = env.now() + FOLLOW_PAUSE;
+                }
             }
         }
         env.sleep_until(latest).await;

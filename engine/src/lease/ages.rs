@@ -28,8 +28,13 @@ struct AgeReadings {
     early_until: Option<Instant>,
     /// When the last jump ahead was seen.
     jumped: Option<Instant>,
-    /// The records up to this sequence have ended at this instant, and the broker may keep them.
-    overdue: Option<(u64, Instant)>,
+    overdue: Option<OverdueRecords>,
+}
+
+/// The records up to the sequence `through` have ended at `ended_by`, although the broker may keep them.
+struct OverdueRecords {
+    through: u64,
+    ended_by: Instant,
 }
 
 impl<S: Store> Leases<S> {
@@ -50,7 +55,8 @@ impl<B: Bucket> LeasesInner<B> {
         let state = &mut *self.ages.0.lock();
         let now = reading.received;
         let restarts = self.leases.notes().restarts();
-        if std::mem::replace(&mut state.restarts, restarts) != restarts {
+        if state.restarts != restarts {
+            state.restarts = restarts;
             state.overdue = None;
             state.last_seq = 0;
         }
@@ -78,7 +84,9 @@ impl<B: Bucket> LeasesInner<B> {
             let ahead = ClockRange::at(written).ahead_of(reading.at(now));
             ahead.is_positive() && ahead.unsigned_abs() > MARGIN
         };
-        if let Some((through, _)) = state.overdue.take_if(|(through, at)| *at <= now && *through <= last_seq) {
+        if let Some(OverdueRecords { through, .. }) =
+            state.overdue.take_if(|overdue| overdue.ended_by <= now && overdue.through <= last_seq)
+        {
             let leases = self.leases.clone();
             tasks::detach(async move {
                 match leases.purge_all(&KeyFilter::every(), through).await {
@@ -88,7 +96,7 @@ impl<B: Bucket> LeasesInner<B> {
                 }
             });
         } else if step.is_negative() || written.is_some_and(is_future) {
-            state.overdue.get_or_insert_with(|| (last_seq, after(self.age())));
+            state.overdue.get_or_insert_with(|| OverdueRecords { through: last_seq, ended_by: after(self.age()) });
         }
     }
 }

@@ -91,8 +91,8 @@ pub(crate) struct OfferAnswer {
 impl<S: Store> Leases<S> {
     /// Claims a resource.
     ///
-    /// A repeated claim by the holder returns the same fencing token with a new deadline. Dropping the future early rolls back
-    /// its write. A [bound seat](Leases::claim_under) is refused to its holder too.
+    /// A repeated claim by the holder returns the same fencing token with a new deadline. Dropping the future early
+    /// rolls back its write. A [bound seat](Leases::claim_under) is refused to its holder too.
     ///
     /// # Errors
     /// A request that breaks a rule, before anything is sent. Or unknown; the write is then rolled back in the

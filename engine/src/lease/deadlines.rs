@@ -31,15 +31,27 @@ struct DeadlineReadings {
     steps: ClockSteps,
     /// Since when the leader's clock has stamped all records, without a step.
     steady_since: Option<Timestamp>,
-    /// The last reading, and the latest time that it proves.
-    last: Option<(ClockReading, Timestamp)>,
-    /// Rising sequences, each with an instant at which the bucket had reached it.
-    marks: Vec<(u64, Instant)>,
+    last: Option<LastReading>,
+    /// In the order of their sequences.
+    marks: Vec<SequenceMark>,
     /// The leader's time at the last reading or mark.
     clock_of_marks: Timestamp,
     /// How often the store had gone back to an older copy.
     restarts: u64,
     reconnect: Option<LastReconnect>,
+}
+
+#[derive(Clone, Copy)]
+struct LastReading {
+    reading: ClockReading,
+    /// The latest time that it proves.
+    proved: Timestamp,
+}
+
+/// The bucket had reached the sequence `seq` at this instant. So every record up to it is at least that old.
+struct SequenceMark {
+    seq: u64,
+    reached_by: Instant,
 }
 
 /// The last loss of the connection. The store may have gone back unnoticed meanwhile, and reused the marks' sequences.
@@ -55,7 +67,7 @@ impl KnownDeadlines {
     fn read(&self, origin: StreamOrigin, restarts: u64, last_seq: u64, reading: ClockReading, wall: Timestamp) {
         let state = &mut *self.0.lock();
         if !origin.has_stream_of(&state.origin) {
-            let is_behind = state.marks.last().is_some_and(|(known, _)| last_seq < *known);
+            let is_behind = state.marks.last().is_some_and(|mark| last_seq < mark.seq);
             if is_behind || restarts != state.restarts || origin.created() != state.origin.created() {
                 state.marks.clear();
                 state.reconnect = None;
@@ -66,8 +78,8 @@ impl KnownDeadlines {
         }
         state.restarts = restarts;
         match state.marks.last() {
-            Some((known, _)) if last_seq < *known => return,
-            Some((known, _)) if last_seq == *known => {}
+            Some(mark) if last_seq < mark.seq => return,
+            Some(mark) if last_seq == mark.seq => {}
             Some(_) | None => state.mark(last_seq, reading.received),
         }
         if origin.leader_since() != state.origin.leader_since() {
@@ -81,7 +93,8 @@ impl KnownDeadlines {
         let own = origin.leader_since().map(|_| wall.checked_add(MARGIN).unwrap_or(Timestamp::MAX));
         state.origin = origin;
         state.clock_of_marks = reading.clock;
-        state.last = Some((reading, own.map_or(reading.clock, |own| own.min(reading.clock))));
+        let proved = own.map_or(reading.clock, |own| own.min(reading.clock));
+        state.last = Some(LastReading { reading, proved });
     }
 
     /// Notes that another reply has shown a jump of the leader's clock, to this time.
@@ -90,10 +103,10 @@ impl KnownDeadlines {
     }
 
     /// Notes a sequence that the bucket had reached at the leader's time `clock`, which is before `now`.
-    /// `resets` counts the losses of the connection and of the store, as an [`StreamOrigin`] does.
+    /// `resets` counts the losses of the connection and of the store, as a [`StreamOrigin`] does.
     pub(super) fn reached(&self, last_seq: u64, clock: Timestamp, resets: u64, now: Instant) {
         let state = &mut *self.0.lock();
-        if state.marks.last().is_some_and(|(known, _)| *known < last_seq) {
+        if state.marks.last().is_some_and(|mark| mark.seq < last_seq) {
             state.mark(last_seq, now);
             if state.origin.resets() == resets {
                 state.clock_of_marks = clock;
@@ -104,21 +117,24 @@ impl KnownDeadlines {
     /// Whether a record had certainly outlived its TTL when the leader's clock showed `clock`.
     pub(super) fn has_ended(&self, (revision, written): (u64, Timestamp), ttl: Duration, clock: Timestamp) -> bool {
         let state = self.0.lock();
-        let mark = state.marks.get(state.marks.partition_point(|(seq, _)| *seq < revision));
-        let (Some((_, stored_by)), Some((last, proved))) = (mark, state.last) else { return false };
+        let mark = state.marks.get(state.marks.partition_point(|mark| mark.seq < revision));
+        let Some(mark) = mark else { return false };
+        let Some(LastReading { reading: last, proved }) = state.last else { return false };
         let stored_by = match state.reconnect {
-            Some(reconnect) if written > reconnect.clock_before => reconnect.at.max(*stored_by),
-            Some(_) | None => *stored_by,
+            Some(reconnect) if written > reconnect.clock_before => reconnect.at.max(mark.reached_by),
+            Some(_) | None => mark.reached_by,
         };
         let between =
             |from: Timestamp, to: Timestamp| Duration::try_from(from.duration_until(to)).unwrap_or(Duration::ZERO);
         let began = state.steady_since.map_or(written, |since| since.max(written));
+        // Either proof is enough: a TTL on the leader's clock, or a TTL on this process's monotonic clock.
         between(began, clock.min(proved)) >= ttl
             || last.asked.since(stored_by) >= ttl + ttl / DRIFT + between(clock, last.clock)
     }
 
     /// The milliseconds that a record has certainly lived: the longest TTL with which it would have ended.
     pub(super) fn age_ms(&self, version: (u64, Timestamp), clock: Timestamp) -> u64 {
+        // A binary search, from the highest bit down.
         (0..u32::BITS).rev().fold(0, |age, bit| {
             let longer = age | (1 << bit);
             if self.has_ended(version, Duration::from_millis(longer), clock) { longer } else { age }
@@ -130,7 +146,9 @@ impl DeadlineReadings {
     fn note_reconnect(&mut self, at: Instant) {
         // Only the last reconnect is remembered, so the marks from before an earlier one count from its end.
         if let Some(earlier) = self.reconnect {
-            self.marks.iter_mut().for_each(|(_, marked)| *marked = earlier.at.max(*marked));
+            for mark in &mut self.marks {
+                mark.reached_by = earlier.at.max(mark.reached_by);
+            }
         }
         let clock_before = self.clock_of_marks;
         self.reconnect = Some(LastReconnect { clock_before, at });
@@ -138,9 +156,12 @@ impl DeadlineReadings {
 
     fn mark(&mut self, seq: u64, now: Instant) {
         if self.marks.len() >= MARKS_MAX {
-            self.marks.dedup_by(|(_, at), (_, before)| at.since(*before) < (now.since(*at) + MARGIN) / 16);
+            self.marks.dedup_by(|mark, before| {
+                let gap_min = (now.since(mark.reached_by) + MARGIN) / 16;
+                mark.reached_by.since(before.reached_by) < gap_min
+            });
         }
-        self.marks.push((seq, now));
+        self.marks.push(SequenceMark { seq, reached_by: now });
     }
 }
 

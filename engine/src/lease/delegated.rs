@@ -100,7 +100,8 @@ impl<S: Store> DelegatedLeases<'_, S> {
         Ok(record.owner.as_deref() == Some(&*terms.owner))
     }
 
-    /// Gives the tenure with this `token` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one is over.
+    /// Gives the tenure with this `token` a new deadline, if `is_holder` accepts its owner and its TTL. An expired one
+    /// is over.
     ///
     /// It takes two requests. It also reads the broker's clock near the deadline, or without a recent listing or
     /// [`Leases::names`].
@@ -137,7 +138,8 @@ impl<S: Store> DelegatedLeases<'_, S> {
         self.0.counted(LeaseOperation::Release, released).no_if(Result::is_err).await
     }
 
-    /// Bars the renewals of the tenure with this `token`, and returns about how long it still lasts. Its last grant stays good.
+    /// Bars the renewals of the tenure with this `token`, and returns about how long it still lasts. Its last grant
+    /// stays good.
     ///
     /// # Errors
     /// A seat or a presence; or unknown. A repeat is safe.

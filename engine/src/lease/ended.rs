@@ -7,7 +7,7 @@ use coordproto::key::KeyClass;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 
 use super::Leases;
-use super::leftovers::{AT_ONCE, AbandonedWrite};
+use super::leftovers::{AbandonedWrite, RELEASES_AT_ONCE};
 use super::records::ListedRecord;
 use super::rollback::RollbackTarget;
 use crate::store::listing::LIST_WITHIN;
@@ -25,7 +25,7 @@ impl<S: Store> Leases<S> {
         let own = Vec::from_iter(own);
         let count = own.len();
         let release = |mut leftover| async move { inner.release_leftover(&mut leftover).await };
-        stream::iter(own).map(Ok).try_for_each_concurrent(AT_ONCE, release).await?;
+        stream::iter(own).map(Ok).try_for_each_concurrent(RELEASES_AT_ONCE, release).await?;
         Ok(count)
     }
 }

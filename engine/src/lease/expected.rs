@@ -26,7 +26,7 @@ use crate::store::{BatchRead, Bucket, Store};
 const ENTRIES_MAX: usize = 50_000;
 
 /// A batched read takes two requests, which is worth it from this many unknown records on.
-const READ_AHEAD_FROM: usize = 4;
+const READ_AHEAD_MIN: usize = 4;
 
 /// What a claim expects to find.
 #[derive(Clone, Copy, Debug)]
@@ -38,8 +38,14 @@ pub(super) enum ExpectedRecord {
     SomeRecord,
 }
 
+#[derive(Clone, Copy)]
+struct Expectation {
+    expected: ExpectedRecord,
+    learnt_at: Instant,
+}
+
 pub(super) struct ExpectedRecords {
-    by_name: Mutex<HashMap<Arc<str>, (ExpectedRecord, Instant)>>,
+    by_name: Mutex<HashMap<Arc<str>, Expectation>>,
     /// Whether a claim has met a record without expecting it, since the last burst began.
     has_met_record: AtomicBool,
 }
@@ -93,7 +99,7 @@ impl<B: Bucket> LeasesInner<B> {
         if by_name.len() >= ENTRIES_MAX {
             by_name.clear();
         }
-        by_name.insert(resource.shared_name(), (expected, self.env.now()));
+        by_name.insert(resource.shared_name(), Expectation { expected, learnt_at: self.env.now() });
     }
 
     fn expected(&self, resource: &Resource) -> ExpectedRecord {
@@ -107,15 +113,15 @@ impl<B: Bucket> LeasesInner<B> {
         self.unless_expired(resource, entry)
     }
 
-    fn unless_expired(&self, resource: &Resource, entry: Option<(ExpectedRecord, Instant)>) -> ExpectedRecord {
-        let Some((expected, learnt)) = entry else { return ExpectedRecord::NoRecord };
+    fn unless_expired(&self, resource: &Resource, entry: Option<Expectation>) -> ExpectedRecord {
+        let Some(Expectation { expected, learnt_at }) = entry else { return ExpectedRecord::NoRecord };
         let age = if self.ends_by_age(resource.class()) { self.age() } else { DUTY_TTL_MAX };
-        if self.env.now().since(learnt) < age { expected } else { ExpectedRecord::NoRecord }
+        if self.env.now().since(learnt_at) < age { expected } else { ExpectedRecord::NoRecord }
     }
 
     /// Reads the unknown records of a burst together, unless the last burst has met none.
     pub(super) async fn read_ahead(&self, burst: &[LeaseRequest]) {
-        if burst.len() < READ_AHEAD_FROM {
+        if burst.len() < READ_AHEAD_MIN {
             return;
         }
         let expects_records = self.expectations.has_met_record.swap(false, Ordering::Relaxed);
@@ -127,7 +133,7 @@ impl<B: Bucket> LeasesInner<B> {
         let unknown = burst.iter().map(|terms| &terms.resource).filter(is_unknown);
         let (seats, duties): (Vec<_>, Vec<_>) = unknown.partition(|resource| ends_by_age(resource.class()));
         for resources in [seats, duties] {
-            if resources.len() >= READ_AHEAD_FROM
+            if resources.len() >= READ_AHEAD_MIN
                 && let Err(error) = Box::pin(Priority::Claim.run(self.read_expected(&resources))).await
             {
                 // The claims then read for themselves.
@@ -149,7 +155,7 @@ impl<B: Bucket> LeasesInner<B> {
         let base = self.base(first).current().await?;
         // The claims need the check, so it runs beside this read.
         self.base(first).refresh_check();
-        let mut versions = copy_of(bucket, resources).await?;
+        let mut versions = read_versions(bucket, resources).await?;
         let mut clock = None;
         if !versions.is_empty() {
             self.expectations.note_unexpected_record();
@@ -164,12 +170,13 @@ impl<B: Bucket> LeasesInner<B> {
                     return Ok(());
                 };
                 let is_free = !found.live || self.presence_has_ended(&found).await?;
-                let free = found.token().filter(|_| is_free).map(|token| KnownVersion {
-                    revision: found.revision,
-                    token,
-                    base,
-                });
-                self.expect(resource, free.map_or(ExpectedRecord::SomeRecord, ExpectedRecord::Free));
+                let expected = match found.token() {
+                    Some(token) if is_free => {
+                        ExpectedRecord::Free(KnownVersion { revision: found.revision, token, base })
+                    }
+                    Some(_) | None => ExpectedRecord::SomeRecord,
+                };
+                self.expect(resource, expected);
                 Ok(())
             }
         });
@@ -178,10 +185,10 @@ impl<B: Bucket> LeasesInner<B> {
 }
 
 /// The versions of these resources on one replica. Empty if they do not fit into one reply.
-async fn copy_of<B: Bucket>(bucket: &B, resources: &[&Resource]) -> Result<HashMap<Key, KeyVersion>, Unknown> {
+async fn read_versions<B: Bucket>(bucket: &B, resources: &[&Resource]) -> Result<HashMap<Key, KeyVersion>, Unknown> {
     let names: Vec<&str> = resources.iter().map(|resource| resource.key().as_str()).collect();
     Ok(match bucket.read_batch(&names, bucket.deadline()).await? {
-        BatchRead::Whole(copy) => copy.entries.into_iter().collect(),
+        BatchRead::Whole(batch) => batch.entries.into_iter().collect(),
         BatchRead::TooMuch => HashMap::default(),
     })
 }

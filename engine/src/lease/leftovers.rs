@@ -17,14 +17,16 @@ use super::{Leases, LeasesInner, Tenure};
 use crate::store::{Bucket, ROUNDS, Store};
 
 /// The longest wait between two tries while the store does not answer.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many records are released at once, and how many may wait. Further ones end by their TTL.
-pub(super) const AT_ONCE: usize = 64;
+/// How many records are released at once.
+pub(super) const RELEASES_AT_ONCE: usize = 64;
+
+/// How many records may wait. Further ones end by their TTL.
 const WAITING_MAX: usize = 50_000;
 
 /// How often a release is tried while the store takes other writes.
-const TRIES: u32 = 3;
+const TRIES_MAX: u32 = 3;
 
 /// A write in doubt whose writer has given up.
 pub(super) enum AbandonedWrite {
@@ -32,9 +34,15 @@ pub(super) enum AbandonedWrite {
     Claim(Resource, Box<RollbackTarget>),
 }
 
-/// The leftovers, each with its tries. `None` while no task works on them.
+/// An abandoned write that waits for its release.
+struct Leftover {
+    write: AbandonedWrite,
+    failed_tries: u32,
+}
+
+/// The leftovers. `None` while no task works on them.
 #[derive(Default)]
-pub(super) struct AbandonedWrites(Mutex<Option<Vec<(AbandonedWrite, u32)>>>);
+pub(super) struct AbandonedWrites(Mutex<Option<Vec<Leftover>>>);
 
 impl Tenure {
     /// Whether a renewal was sent that has no result.
@@ -45,19 +53,19 @@ impl Tenure {
 
 impl<S: Store> Leases<S> {
     /// Ends a lease now, and releases its record when the store answers. Its work must have stopped.
-    pub(crate) fn release_later(&self, lease: Tenure) {
-        lease.end();
-        self.inner.leave(AbandonedWrite::Tenure(lease));
+    pub(crate) fn release_later(&self, tenure: Tenure) {
+        tenure.end();
+        self.inner.add_leftover(AbandonedWrite::Tenure(tenure));
     }
 }
 
 impl<B: Bucket> LeasesInner<B> {
-    pub(super) fn leave(self: &Arc<Self>, leftover: AbandonedWrite) {
+    pub(super) fn add_leftover(self: &Arc<Self>, write: AbandonedWrite) {
         let mut waiting = self.leftovers.0.lock();
         let is_first = waiting.is_none();
         let all = waiting.get_or_insert_default();
-        if all.len() < WAITING_MAX || leftover.needs_release() {
-            all.push((leftover, 0));
+        if all.len() < WAITING_MAX || write.needs_release() {
+            all.push(Leftover { write, failed_tries: 0 });
         }
         drop(waiting);
         if is_first {
@@ -67,9 +75,9 @@ impl<B: Bucket> LeasesInner<B> {
     }
 
     /// One try for every leftover. Returns those that are still open.
-    async fn release_leftovers(&self, all: Vec<(AbandonedWrite, u32)>) -> Vec<(AbandonedWrite, u32)> {
+    async fn release_leftovers(&self, all: Vec<Leftover>) -> Vec<Leftover> {
         let (by_age, by_deadline): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|(leftover, _)| ends_by_age(leftover.resource().class()));
+            all.into_iter().partition(|leftover| ends_by_age(leftover.write.resource().class()));
         let mut open = Vec::new();
         for (bucket, leftovers) in [(&self.leases, by_age), (&self.duties, by_deadline)] {
             if leftovers.is_empty() {
@@ -81,22 +89,26 @@ impl<B: Bucket> LeasesInner<B> {
                 open.extend(leftovers);
                 continue;
             }
-            let tries: Vec<_> = leftovers.into_iter().map(|(leftover, tries)| self.try_once(leftover, tries)).collect();
-            let tried: Vec<_> = stream::iter(tries).buffer_unordered(AT_ONCE).collect().await;
+            let tries: Vec<_> = leftovers.into_iter().map(|leftover| self.try_once(leftover)).collect();
+            let tried: Vec<_> = stream::iter(tries).buffer_unordered(RELEASES_AT_ONCE).collect().await;
             open.extend(tried.into_iter().flatten());
         }
         open
     }
 
-    async fn try_once(&self, mut leftover: AbandonedWrite, tries: u32) -> Option<(AbandonedWrite, u32)> {
-        let error = self.release_leftover(&mut leftover).await.err()?;
-        tracing::debug!(resource = %leftover.resource(), %error, "lapsed_lease_not_released");
-        (tries + 1 < TRIES || leftover.needs_release()).then_some((leftover, TRIES.min(tries + 1)))
+    /// Returns the leftover if it needs another try.
+    async fn try_once(&self, mut leftover: Leftover) -> Option<Leftover> {
+        let Err(error) = self.release_leftover(&mut leftover.write).await else { return None };
+        tracing::debug!(resource = %leftover.write.resource(), %error, "lapsed_lease_not_released");
+        leftover.failed_tries = TRIES_MAX.min(leftover.failed_tries + 1);
+        // A bound seat would stay held for its long TTL, so its tries have no limit.
+        let tries_again = leftover.failed_tries < TRIES_MAX || leftover.write.needs_release();
+        tries_again.then_some(leftover)
     }
 
     pub(super) async fn release_leftover(&self, leftover: &mut AbandonedWrite) -> Result<(), Error> {
         match leftover {
-            AbandonedWrite::Tenure(lease) => self.write_released(lease, false).await.map(drop),
+            AbandonedWrite::Tenure(tenure) => self.write_released(tenure, false).await.map(drop),
             AbandonedWrite::Claim(resource, target) => {
                 for _ in 0..ROUNDS {
                     if rollback::release(self, resource, target).await? == RollbackResult::Settled {
@@ -111,12 +123,12 @@ impl<B: Bucket> LeasesInner<B> {
 
 impl AbandonedWrite {
     fn needs_release(&self) -> bool {
-        matches!(self, AbandonedWrite::Tenure(lease) if lease.needs_release())
+        matches!(self, AbandonedWrite::Tenure(tenure) if tenure.needs_release())
     }
 
     fn resource(&self) -> &Resource {
         match self {
-            AbandonedWrite::Tenure(lease) => lease.resource(),
+            AbandonedWrite::Tenure(tenure) => tenure.resource(),
             AbandonedWrite::Claim(resource, _) => resource,
         }
     }
@@ -137,6 +149,6 @@ async fn release_all<B: Bucket>(leases: Weak<LeasesInner<B>>) {
         }
         let env = inner.env.clone();
         drop(inner);
-        env.sleep(RETRY / 2 + env.jitter(RETRY / 2)).await;
+        env.sleep(RETRY_INTERVAL / 2 + env.jitter(RETRY_INTERVAL / 2)).await;
     }
 }

@@ -1,8 +1,8 @@
 //! Leases: which node runs what, with a fencing token.
 //!
-//! At most one owner holds a resource under a given fencing token, and tokens only grow. Records and views name the token
-//! `epoch`. A *tenure* is the time from a grant to its end. After an unknown renewal the holder keeps the lease until
-//! [`Tenure::good_until`]. See [`Tenure::state_after`].
+//! At most one owner holds a resource under a given fencing token, and tokens only grow. Records and views name the
+//! token `epoch`. A *tenure* is the time from a grant to its end. After an unknown renewal the holder keeps the lease
+//! until [`Tenure::good_until`]. See [`Tenure::state_after`].
 //!
 //! There are three buckets. `leases` holds seats and presence, and its age is their TTL. `duties` holds all other
 //! leases, each with its own deadline. `epochs` holds the base of each one's tokens, and never expires.

@@ -69,8 +69,11 @@ impl<S: Store> Leases<S> {
         let (hint, hints) = watch::channel(None);
         let task = tasks::spawn(Box::pin(async move {
             let by_age = filter.as_str().split('.').next().is_some_and(ends_by_age);
-            let changed = |clock, _: LeaseEvent| drop(hint.send_replace(Some(Ok((clock, inner.env.now())))));
-            hint.send_replace(Some(Err(inner.follow(&filter, by_age, interest, changed).await)));
+            let changed = |clock, _: LeaseEvent| {
+                hint.send_replace(Some(Ok(SeenChange { clock, arrived_at: inner.env.now() })));
+            };
+            let unknown = inner.follow(&filter, by_age, interest, changed).await;
+            hint.send_replace(Some(Err(unknown)));
         }));
         ChangeFollower { env, hints, _task: task }
     }
@@ -82,7 +85,15 @@ impl<S: Store> Leases<S> {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let task = tasks::spawn(Box::pin(async move {
             let sender = Mutex::new(Some(sender));
-            let pass_on = |_, event| drop(sender.lock().take_if(|sender| sender.try_send(event).is_err()));
+            let pass_on = |_, event| {
+                let mut sender = sender.lock();
+                if let Some(open) = &*sender
+                    && open.try_send(event).is_err()
+                {
+                    // Closing the channel shows the reader that it has missed an event.
+                    *sender = None;
+                }
+            };
             // The reader's own reads find the changes after the end, and report an outage.
             let _ended = inner.follow(&filter, false, ChangeInterest::Values, pass_on).await;
         }));
@@ -113,8 +124,15 @@ pub struct ChangeFollower {
     _task: Task<()>,
 }
 
-/// The broker's time at the last change, and when that arrived. `None` until the consumer is open.
-type LastChange = Option<Result<(Timestamp, Instant), Unknown>>;
+/// `None` until the consumer is open.
+type LastChange = Option<Result<SeenChange, Unknown>>;
+
+#[derive(Clone, Copy)]
+struct SeenChange {
+    /// The broker's time of the change.
+    clock: Timestamp,
+    arrived_at: Instant,
+}
 
 impl ChangeFollower {
     /// Waits until it follows. A read that begins after this call covers all changes so far.
@@ -132,8 +150,8 @@ impl ChangeFollower {
     pub fn next_read(&self, (began, leases): (Instant, &[LeaseView]), interval: Duration) -> Instant {
         match *self.hints.borrow() {
             // After an election, a lease can outlast its deadline. The pauses then double.
-            Some(Ok((clock, at))) if leases.iter().any(|lease| lease.deadline <= clock) => {
-                began + began.since(at).min(interval)
+            Some(Ok(SeenChange { clock, arrived_at })) if leases.iter().any(|lease| lease.deadline <= clock) => {
+                began + began.since(arrived_at).min(interval)
             }
             _ => began + interval,
         }
@@ -170,26 +188,29 @@ impl<B: Bucket> LeasesInner<B> {
         let mut held: HashMap<Key, FollowedTenure> = HashMap::new();
         for (key, version) in listing.entries {
             match FollowedTenure::of(&version, interest) {
-                Ok(found) => held.extend(found.map(|found| (key, found))),
+                Ok(Some(tenure)) => {
+                    held.insert(key, tenure);
+                }
+                Ok(None) => {}
                 Err(cause) => return unreadable(&key, cause),
             }
         }
         let mut clock = listing.clock;
-        let mut due = listing.clock;
-        let mut news = Some(LeaseEvent::Opened);
+        let mut first_deadline = listing.clock;
+        let mut pending_event = Some(LeaseEvent::Opened);
         loop {
-            if due <= clock {
+            if first_deadline <= clock {
                 let before = held.len();
                 held.retain(|_, tenure| tenure.deadline > clock);
                 if held.len() < before {
-                    news.get_or_insert(LeaseEvent::Overdue);
+                    pending_event.get_or_insert(LeaseEvent::Overdue);
                 }
-                due = held.values().map(|tenure| tenure.deadline).min().unwrap_or(Timestamp::MAX);
+                first_deadline = held.values().map(|tenure| tenure.deadline).min().unwrap_or(Timestamp::MAX);
             }
-            if let Some(event) = news.take() {
+            if let Some(event) = pending_event.take() {
                 changed(clock, event);
             }
-            let pause = Duration::try_from(clock.duration_until(due)).unwrap_or_default().min(DUTY_TTL_MAX);
+            let pause = Duration::try_from(clock.duration_until(first_deadline)).unwrap_or_default().min(DUTY_TTL_MAX);
             match env.within(env.now() + pause, changes.next()).await.map(|next| next.expect("it ends with an error")) {
                 Ok(Ok((key, version))) => {
                     let next = match FollowedTenure::of(&version, interest) {
@@ -197,11 +218,13 @@ impl<B: Bucket> LeasesInner<B> {
                         Err(cause) => return unreadable(&key, cause),
                     };
                     let before = held.remove(&key);
-                    held.extend(next.map(|next| (key, next)));
+                    if let Some(next) = next {
+                        held.insert(key, next);
+                        first_deadline = first_deadline.min(next.deadline);
+                    }
                     clock = version.written;
-                    due = next.map_or(due, |next| due.min(next.deadline));
                     if before.map(FollowedTenure::identity) != next.map(FollowedTenure::identity) {
-                        news = Some(LeaseEvent::Written(version));
+                        pending_event = Some(LeaseEvent::Written(version));
                     }
                 }
                 Ok(Err(unknown)) => return unknown,

@@ -242,8 +242,11 @@ impl<B: Bucket> LeasesInner<B> {
             self.clock_of(class).await?;
             for listed in listed {
                 let version = (listed.found.revision, listed.found.written);
-                listed.found.live &=
-                    ttl(listed).is_none_or(|ttl| !self.deadlines_of(class).has_ended(version, ttl, clock));
+                if let Some(ttl) = ttl(listed)
+                    && self.deadlines_of(class).has_ended(version, ttl, clock)
+                {
+                    listed.found.live = false;
+                }
             }
         }
         Ok(())

@@ -319,7 +319,8 @@ impl<B: Bucket> LeasesInner<B> {
         if !matches!(state, LeaseState::Valid { .. }) {
             return self.release(lease).await;
         }
-        // The waiter may work as soon as it has the offer, so no clone of the tenure may show the lease as held by then.
+        // The waiter may work as soon as it has the offer, so no clone of the tenure may show the lease as held by
+        // then.
         lease.end();
         let handover = offer.await;
         if handover == HandoverResult::Stored {

@@ -182,7 +182,7 @@ async fn roll_back<B: Bucket>(
     }
     tracing::warn!(%resource, "lease_give_back_abandoned");
     // A leader without a quorum may still have the write in its log.
-    inner.leave(AbandonedWrite::Claim(resource.clone(), Box::new(target)));
+    inner.add_leftover(AbandonedWrite::Claim(resource.clone(), Box::new(target)));
 }
 
 /// Writes the release once. If it finds the claim's record instead, it aims `target` at that.

@@ -137,7 +137,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
             // This node's count then contradicts the placer's map, so the placer lists the seats.
             Ok(Acquire::Refused(_)) => {}
             Err(error) => {
-                tracing::warn!(seat = seat, %error, "seat_claim_unknown");
+                tracing::warn!(seat, %error, "seat_claim_unknown");
                 // Further claims would probably fail too. Other nodes get the queued seats.
                 self.claims.is_halted = true;
                 self.claims.granted = 0;

@@ -81,7 +81,8 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
 
     fn status(&self) -> BalancerStatus {
         let now = self.env.now();
-        // A seat whose lease has expired is reported as resting. Its work may be stuck, so this node could not start it again.
+        // A seat whose lease has expired is reported as resting. Its work may be stuck, so this node could not start it
+        // again.
         let expired = self.seats.iter().filter(|(_, held)| held.tenure.state(&self.env) == LeaseState::Expired);
         // A seat counts as held during its release. A lower count would make the placer list all seats.
         let expired: Vec<&String> =

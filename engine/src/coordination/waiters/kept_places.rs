@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::env::Instant;
 
 /// For how long after a request its repeat gets the same place.
-const PLACE_KEPT_FOR: Duration = Duration::from_secs(5);
+const PLACE_LIFETIME: Duration = Duration::from_secs(5);
 
 /// A caller's name, and the arrival of its request. Concurrent requests can share a name.
 type CallersPlace = (Arc<str>, i64);
@@ -27,7 +27,7 @@ pub(super) struct KeptPlaces {
 
 impl KeptPlaces {
     pub(super) fn keep(&mut self, caller: Arc<str>, since: i64, now: Instant) {
-        let end = now + PLACE_KEPT_FOR;
+        let end = now + PLACE_LIFETIME;
         self.ends.insert((caller.clone(), since), end);
         self.by_end.push_back((end, (caller, since)));
         self.last = self.last.max(Some(since));

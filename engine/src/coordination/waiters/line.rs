@@ -1,4 +1,4 @@
-//! What one node knows of a lease's waiters: their order, and how far a release has come.
+//! What one node knows of a lease's waiters: their order, and the progress of a release.
 //!
 //! Uses [`coordproto::waiters`]. Tests: those of the parent module.
 
@@ -14,8 +14,12 @@ use super::kept_places::KeptPlaces;
 use crate::env::Instant;
 use crate::lease::{DelegatedGrant, HandoverResult};
 
-/// A time of arrival, and a node.
-type LinePosition = (i64, String);
+/// The place of a node's first waiter. The name of the node orders equal times.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct LinePosition {
+    since: i64,
+    node: String,
+}
 
 #[derive(Default)]
 pub(super) struct WaiterLine {
@@ -32,22 +36,34 @@ pub(super) struct WaiterLine {
     roll_call: Option<RollCall>,
     /// Whether this node's first waiter has yet to answer a roll call. One in a blocked program must not keep its place.
     pub(super) owes_answer: bool,
-    pub(super) granted: u64,
+    /// The highest fencing token that is known to be granted.
+    pub(super) granted_token: u64,
     /// When a request of this node last used the queue.
-    pub(super) used: Option<Instant>,
+    pub(super) used_at: Option<Instant>,
     /// Until when a holder may release through this node.
     held_until: Option<Instant>,
     /// How many tasks of this process hold the lease, or have just held it.
     pub(super) own_holders: usize,
-    /// The step of a release that no waiter of this node has acted on, with its fencing token.
-    release: Option<(WakeReason, u64)>,
+    /// The step of a release that no waiter of this node has acted on.
+    release: Option<ReleaseStep>,
     release_under_way: Option<ReleaseUnderWay>,
     /// The last write of a client's tenure through this node. Its release offers that without a read.
     last_grant: Option<DelegatedGrant>,
     /// The fencing token of the last tenure that was offered or released.
-    ended: u64,
-    /// The token of the tenure that this node has offered, and the release that waits for the answer.
-    offer: Option<(u64, oneshot::Sender<HandoverResult>)>,
+    ended_token: u64,
+    offer: Option<OpenOffer>,
+}
+
+/// The offer or the release of the tenure with this token.
+struct ReleaseStep {
+    cue: WakeReason,
+    token: u64,
+}
+
+/// A tenure that this node has offered. Its release waits for the answer.
+struct OpenOffer {
+    token: u64,
+    answer: oneshot::Sender<HandoverResult>,
 }
 
 /// Finds all dead nodes of a line at once.
@@ -85,7 +101,7 @@ impl WaiterLine {
 
     /// Whether no request of this node waits, no task holds the lease, and neither has for the time `linger`.
     pub(super) fn is_unused(&self, now: Instant, linger: Duration) -> bool {
-        self.own.is_empty() && self.own_holders == 0 && self.used.is_none_or(|used| now >= used + linger)
+        self.own.is_empty() && self.own_holders == 0 && self.used_at.is_none_or(|used_at| now >= used_at + linger)
     }
 
     /// Whether a client may still release the lease through this node.
@@ -96,15 +112,15 @@ impl WaiterLine {
     /// Notes a write of the holder through this node, after which it may work for `time`.
     pub(super) fn held_for(&mut self, token: u64, time: Duration, now: Instant) {
         // The answer to a release can follow the next holder's grant.
-        if token >= self.granted {
-            self.granted = token;
+        if token >= self.granted_token {
+            self.granted_token = token;
             self.held_until = Some(now + time);
         }
-        self.used = Some(now);
+        self.used_at = Some(now);
     }
 
     pub(super) fn note_grant(&mut self, grant: &DelegatedGrant) {
-        if grant.epoch >= self.granted && grant.epoch != self.ended {
+        if grant.epoch >= self.granted_token && grant.epoch != self.ended_token {
             self.last_grant = Some(grant.clone());
         }
     }
@@ -128,10 +144,10 @@ impl WaiterLine {
 
     pub(super) fn place(&self) -> WaiterNotice {
         let since = self.first_own().filter(|_| !self.is_stalled);
-        WaiterNotice::Waiting { node: self.node.clone(), since, granted: self.granted }
+        WaiterNotice::Waiting { node: self.node.clone(), since, granted: self.granted_token }
     }
 
-    fn is_ahead(&self, (since, node): &LinePosition) -> bool {
+    fn is_ahead(&self, LinePosition { since, node }: &LinePosition) -> bool {
         self.first_own().is_none_or(|own| (*since, node) < (own, &self.node))
     }
 
@@ -153,45 +169,47 @@ impl WaiterLine {
     }
 
     pub(super) fn wake_first(&self) {
-        self.own.values().next().inspect(|first| first.notify_one());
+        if let Some(first) = self.own.values().next() {
+            first.notify_one();
+        }
     }
 
     /// Adds a request that arrives at the fleet's time `clock`, and returns its place.
-    pub(super) fn join(&mut self, owner: &Arc<str>, wake: Arc<Notify>, (clock, now): (i64, Instant)) -> i64 {
-        let earlier = self.kept_places.take(owner, now);
+    pub(super) fn join(&mut self, caller: &Arc<str>, waker: Arc<Notify>, clock: i64, now: Instant) -> i64 {
+        let earlier = self.kept_places.take(caller, now);
         // A slow clock must not put a request ahead of a known one.
         let last_own = self.own.keys().next_back().copied();
-        let last_other = self.others.last().map(|(since, _)| *since);
+        let last_other = self.others.last().map(|place| place.since);
         let last = last_own.max(last_other).max(self.kept_places.last());
         let new = last.map_or(clock, |last| clock.max(last.saturating_add(1)));
         let since = earlier.unwrap_or(new);
-        self.own.insert(since, wake);
+        self.own.insert(since, waker);
         since
     }
 
-    /// Removes a request. With an owner, it keeps the place for a repeat.
-    pub(super) fn leave(&mut self, since: i64, owner: Option<Arc<str>>, now: Instant) {
+    /// Removes a request. With a caller, it keeps the place for a repeat.
+    pub(super) fn leave(&mut self, since: i64, caller: Option<Arc<str>>, now: Instant) {
         self.own.remove(&since);
-        if let Some(owner) = owner {
-            self.kept_places.keep(owner, since, now);
+        if let Some(caller) = caller {
+            self.kept_places.keep(caller, since, now);
         }
-        self.used = Some(now);
+        self.used_at = Some(now);
     }
 
     pub(super) fn take_cue(&mut self) -> Option<WakeReason> {
-        self.release.take().filter(|(_, token)| *token >= self.granted).map(|(cue, _)| cue)
+        self.release.take().filter(|step| step.token >= self.granted_token).map(|step| step.cue)
     }
 
-    /// Until when to wait for a release of a token above `known`. `None` if none is under way.
-    pub(super) fn release_due(&self, known: u64, now: Instant) -> Option<Instant> {
+    /// Until when to wait for a release of a token above `known_token`. `None` if none is under way.
+    pub(super) fn release_due(&self, known_token: u64, now: Instant) -> Option<Instant> {
         let release = self.release_under_way.as_ref()?;
-        (release.token > known && now < release.due).then_some(release.due)
+        (release.token > known_token && now < release.due).then_some(release.due)
     }
 
-    /// The version of a release of a token above `known`, unless a waiter of this node needs it as its cue.
-    pub(super) fn take_release(&mut self, known: u64) -> Option<KnownVersion> {
-        let Some((WakeReason::Released(Some(version)), token)) = self.release else { return None };
-        if !self.own.is_empty() || token <= known {
+    /// The version of a release of a token above `known_token`, unless a waiter of this node needs it as its cue.
+    pub(super) fn take_release(&mut self, known_token: u64) -> Option<KnownVersion> {
+        let Some(ReleaseStep { cue: WakeReason::Released(Some(version)), token }) = self.release else { return None };
+        if !self.own.is_empty() || token <= known_token {
             return None;
         }
         self.take_cue().map(|_| version)
@@ -199,21 +217,21 @@ impl WaiterLine {
 
     /// Begins an offer of the tenure with this token, if a request waits and the tenure is not known to be over.
     pub(super) fn offer(&mut self, token: u64) -> Option<oneshot::Receiver<HandoverResult>> {
-        if !self.has_waiters() || token == self.ended || token < self.granted {
+        if !self.has_waiters() || token == self.ended_token || token < self.granted_token {
             return None;
         }
         let (answer, answered) = oneshot::channel();
-        self.ended = token;
-        self.offer = Some((token, answer));
+        self.ended_token = token;
+        self.offer = Some(OpenOffer { token, answer });
         Some(answered)
     }
 
     fn end(&mut self, token: u64, handover: HandoverResult) {
-        self.ended = token;
+        self.ended_token = token;
         self.release_under_way.take_if(|release| release.token <= token);
         self.last_grant.take_if(|grant| grant.epoch == token);
-        if let Some((_, answer)) = self.offer.take_if(|(offered, _)| *offered == token) {
-            let _too_late = answer.send(handover);
+        if let Some(offer) = self.offer.take_if(|offer| offer.token == token) {
+            let _too_late = offer.answer.send(handover);
         }
     }
 
@@ -221,14 +239,16 @@ impl WaiterLine {
     pub(super) fn hear(&mut self, notice: WaiterNotice, deadlines: NoticeDeadlines) -> bool {
         match notice {
             WaiterNotice::Waiting { node, since, granted } if node != self.node => {
-                let is_first = |line: &WaiterLine| line.others.first().is_some_and(|(_, first)| *first == node);
+                let is_first = |line: &WaiterLine| line.others.first().is_some_and(|first| first.node == node);
                 let behind = self.next_behind().cloned();
                 let was_first = is_first(self);
-                self.others.retain(|(_, other)| *other != node);
-                self.others.extend(since.map(|since| (since, node.clone())));
-                self.granted = self.granted.max(granted);
+                self.others.retain(|other| other.node != node);
+                if let Some(since) = since {
+                    self.others.insert(LinePosition { since, node: node.clone() });
+                }
+                self.granted_token = self.granted_token.max(granted);
                 if let Some(roll_call) = &mut self.roll_call {
-                    roll_call.unanswered.retain(|(_, other)| *other != node);
+                    roll_call.unanswered.retain(|other| other.node != node);
                 }
                 if was_first || is_first(self) {
                     self.silent_since = None;
@@ -247,18 +267,18 @@ impl WaiterLine {
                 return self.has_first_waiter();
             }
             WaiterNotice::Offered(offer) => {
-                self.ended = offer.token;
+                self.ended_token = offer.token;
                 // A late notice must not hide a later step.
-                if self.release.as_ref().is_none_or(|(_, last)| *last < offer.token) {
-                    self.release = Some((WakeReason::Offered(offer), self.ended));
+                if self.release.as_ref().is_none_or(|last| last.token < offer.token) {
+                    self.release = Some(ReleaseStep { cue: WakeReason::Offered(offer), token: offer.token });
                 }
             }
             WaiterNotice::Replaced(token) => self.end(token, HandoverResult::Stored),
             WaiterNotice::Declined(token) => self.end(token, HandoverResult::Overtaken),
             WaiterNotice::Released(token, release) => {
                 self.end(token, HandoverResult::Overtaken);
-                if self.release.as_ref().is_none_or(|(_, last)| *last <= token) {
-                    self.release = Some((WakeReason::Released(release), token));
+                if self.release.as_ref().is_none_or(|last| last.token <= token) {
+                    self.release = Some(ReleaseStep { cue: WakeReason::Released(release), token });
                 }
             }
             _ => {}
@@ -278,7 +298,11 @@ impl WaiterLine {
         if is_silent {
             self.others.pop_first();
         }
-        self.silent_since = self.first_ahead().map(|_| self.silent_since.unwrap_or(now));
+        if self.first_ahead().is_some() {
+            self.silent_since.get_or_insert(now);
+        } else {
+            self.silent_since = None;
+        }
         is_silent && self.first_ahead().is_some() && self.roll_call.is_none()
     }
 

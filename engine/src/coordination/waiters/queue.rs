@@ -27,7 +27,7 @@ use crate::lease::{DelegatedGrant, HandoverResult};
 use crate::tasks::Task;
 
 /// The first node loses its place after this silence. It repeats the place after each refused claim.
-const SILENCE: Duration = Duration::from_millis(750);
+const SILENCE_MAX: Duration = Duration::from_millis(750);
 
 /// How long the nodes have to answer a roll call. A later answer gets its place back.
 const ROLL_CALL_TIMEOUT: Duration = Duration::from_millis(250);
@@ -50,13 +50,19 @@ const OFFER_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a claim waits for the notice of a release that has begun.
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(10);
 
-type ByName = Mutex<BTreeMap<String, (Arc<LeaseQueue>, Task<()>)>>;
+type QueuesByName = Mutex<BTreeMap<String, OpenQueue>>;
+
+/// A queue, and the task that exchanges its notices. Dropping it stops that task.
+struct OpenQueue {
+    queue: Arc<LeaseQueue>,
+    _task: Task<()>,
+}
 
 /// The queues of one process, by the lease's name. Clones share them.
 #[derive(Clone)]
 pub(in crate::coordination) struct Queues {
     peers: Arc<Peers>,
-    by_name: Arc<ByName>,
+    by_name: Arc<QueuesByName>,
     /// How many requests wait, for all leases.
     waiting: Arc<AtomicUsize>,
 }
@@ -84,8 +90,8 @@ impl Peers {
 
     /// Subscribes, and tries again until it can.
     async fn listen(&self, subject: &str) -> BroadcastListener {
-        let failed = |unknown| tracing::warn!(subject, %unknown, "broadcast_unavailable");
-        Backoff::default().retry(&self.env, || self.broadcast.listen(subject), failed).await
+        let log_failure = |unknown| tracing::warn!(subject, %unknown, "broadcast_unavailable");
+        Backoff::default().retry(&self.env, || self.broadcast.listen(subject), log_failure).await
     }
 }
 
@@ -101,10 +107,11 @@ struct LeaseQueue {
 pub(super) struct QueuedWaiter<'a> {
     queues: &'a Queues,
     queue: Arc<LeaseQueue>,
+    /// Its place: when it arrived, in microseconds of the fleet's time.
     since: i64,
-    wake: Arc<Notify>,
+    waker: Arc<Notify>,
     /// Whose repeat gets this place. `None` after a grant.
-    owner: Option<Arc<str>>,
+    caller: Option<Arc<str>>,
     /// Whether it was the fleet's first when it last looked.
     was_first: bool,
     /// Whether one of its claims has ended.
@@ -122,7 +129,7 @@ impl Drop for Listening {
     fn drop(&mut self) {
         let mut line = self.queue.line.lock();
         line.own_holders -= 1;
-        line.used = Some(self.env.now());
+        line.used_at = Some(self.env.now());
     }
 }
 
@@ -146,28 +153,28 @@ impl Queues {
         if !by_name.contains_key(name) {
             by_name.insert(name.to_owned(), self.open(name));
         }
-        by_name.get(name).is_some_and(|(queue, _)| {
+        by_name.get(name).is_some_and(|OpenQueue { queue, .. }| {
             let mut line = queue.line.lock();
-            line.used = Some(self.peers.env.now());
+            line.used_at = Some(self.peers.env.now());
             line.has_waiters()
         })
     }
 
-    pub(super) fn join(&self, name: &str, owner: Arc<str>, limits: WaitLimits) -> Result<QueuedWaiter<'_>, WaitError> {
-        let now = self.peers.clocks.offsets(&self.peers.env).fleet_time().as_microsecond();
+    pub(super) fn join(&self, name: &str, caller: Arc<str>, limits: WaitLimits) -> Result<QueuedWaiter<'_>, WaitError> {
+        let fleet_time = self.peers.clocks.offsets(&self.peers.env).fleet_time().as_microsecond();
         // This lock also orders the checks of the limit.
         let mut by_name = self.by_name.lock();
         if self.waiting.load(Ordering::Relaxed) >= limits.of_all_leases {
             return Err(WaitError::LimitOfAllLeases);
         }
-        let (queue, _) = by_name.entry(name.to_owned()).or_insert_with(|| self.open(name));
+        let OpenQueue { queue, .. } = by_name.entry(name.to_owned()).or_insert_with(|| self.open(name));
         let mut line = queue.line.lock();
         if line.own.len() >= limits.of_one_lease {
             return Err(WaitError::LimitOfOneLease);
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let wake = Arc::<Notify>::default();
-        let since = line.join(&owner, wake.clone(), (now, self.peers.env.now()));
+        let waker = Arc::<Notify>::default();
+        let since = line.join(&caller, waker.clone(), fleet_time, self.peers.env.now());
         if line.first_own() == Some(since) {
             queue.announce.notify_one();
         }
@@ -175,54 +182,54 @@ impl Queues {
             queues: self,
             queue: queue.clone(),
             since,
-            wake,
-            owner: Some(owner),
+            waker,
+            caller: Some(caller),
             was_first: line.is_first(since),
             has_claimed: false,
         })
     }
 
-    /// The version of the last release that this process has heard of, if its token is above `known`. It waits for one
-    /// that is under way.
+    /// The version of the last release that this process has heard of, if its token is above `known_token`. It waits
+    /// for one that is under way.
     ///
     /// With it, a claim outside the line needs one write. Otherwise it conflicts, reads the record, and writes again.
-    pub(super) async fn take_release(&self, name: &str, known: u64) -> Option<KnownVersion> {
+    pub(super) async fn take_release(&self, name: &str, known_token: u64) -> Option<KnownVersion> {
         let env = &self.peers.env;
-        let queue = self.by_name.lock().get(name)?.0.clone();
+        let queue = self.by_name.lock().get(name)?.queue.clone();
         loop {
             let heard = queue.heard.notified();
-            let due = queue.line.lock().release_due(known, env.now());
+            let due = queue.line.lock().release_due(known_token, env.now());
             let Some(due) = due else { break };
             let _either = env.within(due, heard).await;
         }
-        queue.line.lock().take_release(known)
+        queue.line.lock().take_release(known_token)
     }
 
     /// Notes the end of a client's tenure.
     pub(super) fn note_release(&self, name: &str, token: u64) {
-        if let Some((queue, _)) = self.by_name.lock().get(name) {
+        if let Some(OpenQueue { queue, .. }) = self.by_name.lock().get(name) {
             queue.line.lock().held_for(token, Duration::ZERO, self.peers.env.now());
         }
     }
 
     /// The last write of a client's live tenure through this process, if `is_meant` accepts it.
     pub(super) fn take_grant(&self, name: &str, is_meant: impl Fn(&DelegatedGrant) -> bool) -> Option<DelegatedGrant> {
-        self.by_name.lock().get(name)?.0.line.lock().take_grant(is_meant, self.peers.env.now())
+        self.by_name.lock().get(name)?.queue.line.lock().take_grant(is_meant, self.peers.env.now())
     }
 
     /// Whether a request is known to wait on any node. Unlike [`Queues::has_waiters`], it does not begin to listen.
     pub(super) fn knows_waiters(&self, name: &str) -> bool {
-        self.by_name.lock().get(name).is_some_and(|(queue, _)| queue.line.lock().has_waiters())
+        self.by_name.lock().get(name).is_some_and(|OpenQueue { queue, .. }| queue.line.lock().has_waiters())
     }
 
     /// Whether the fleet's first waiter is a request of this process.
     pub(super) fn has_first_waiter(&self, name: &str) -> bool {
-        self.by_name.lock().get(name).is_some_and(|(queue, _)| queue.line.lock().has_first_waiter())
+        self.by_name.lock().get(name).is_some_and(|OpenQueue { queue, .. }| queue.line.lock().has_first_waiter())
     }
 
     /// Keeps an open queue listening while a client may work, so that its release finds the first waiter.
     pub(super) fn note_grant(&self, name: &str, grant: &DelegatedGrant) {
-        if let Some((queue, _)) = self.by_name.lock().get(name) {
+        if let Some(OpenQueue { queue, .. }) = self.by_name.lock().get(name) {
             let mut line = queue.line.lock();
             line.held_for(grant.epoch, grant.lasts, self.peers.env.now());
             line.note_grant(grant);
@@ -232,7 +239,7 @@ impl Queues {
     /// The same for a task of this process, for as long as it keeps the result.
     pub(super) fn held_here(&self, name: &str, token: u64) -> Option<Listening> {
         let by_name = self.by_name.lock();
-        let (queue, _) = by_name.get(name)?;
+        let OpenQueue { queue, .. } = by_name.get(name)?;
         let mut line = queue.line.lock();
         line.held_for(token, Duration::ZERO, self.peers.env.now());
         line.own_holders += 1;
@@ -242,7 +249,7 @@ impl Queues {
     /// A future that offers this version of a tenure to the first waiter. `None` if no request is known to wait.
     pub(super) fn offer(&self, name: &str, version: KnownVersion) -> Option<impl Future<Output = HandoverResult>> {
         let env = &self.peers.env;
-        let answered = self.by_name.lock().get(name)?.0.line.lock().offer(version.token)?;
+        let answered = self.by_name.lock().get(name)?.queue.line.lock().offer(version.token)?;
         Some(async move {
             self.tell(name, &WaiterNotice::Offered(version)).await;
             match env.within(env.now() + self.peers.allow(OFFER_TIMEOUT, 4), answered).await {
@@ -268,11 +275,11 @@ impl Queues {
         }
     }
 
-    fn open(&self, name: &str) -> (Arc<LeaseQueue>, Task<()>) {
+    fn open(&self, name: &str) -> OpenQueue {
         let line = Mutex::new(WaiterLine::new(self.peers.owner.clone()));
         let queue = Arc::new(LeaseQueue { line, heard: Notify::new(), announce: Notify::new() });
         let run = queue.clone().run(self.peers.clone(), name.to_owned(), Arc::downgrade(&self.by_name));
-        (queue, self.peers.env.spawn(run))
+        OpenQueue { queue, _task: self.peers.env.spawn(run) }
     }
 
     #[cfg(feature = "simulation")]
@@ -290,13 +297,13 @@ fn subject(name: &str) -> String {
 
 impl LeaseQueue {
     /// Exchanges places with the other nodes, until the queue is unused.
-    async fn run(self: Arc<LeaseQueue>, peers: Arc<Peers>, name: String, by_name: Weak<ByName>) {
+    async fn run(self: Arc<LeaseQueue>, peers: Arc<Peers>, name: String, by_name: Weak<QueuesByName>) {
         let env = &peers.env;
         let subject = subject(&name);
         let mut listener = peers.listen(&subject).await;
         let mut is_announced = false;
         loop {
-            let silence = peers.allow(SILENCE, 7);
+            let silence = peers.allow(SILENCE_MAX, 7);
             let needs_roll_call = self.line.lock().skip_silent(env.now(), silence);
             self.line.lock().wake_first();
             if needs_roll_call {
@@ -331,7 +338,7 @@ impl LeaseQueue {
     fn close_if_unused(
         &self,
         peers: &Peers,
-        by_name: &Weak<ByName>,
+        by_name: &Weak<QueuesByName>,
         name: &str,
         is_announced: bool,
     ) -> Option<Instant> {
@@ -353,43 +360,48 @@ impl LeaseQueue {
 
 impl QueuedWaiter<'_> {
     /// Waits until no earlier request of this node is left.
-    pub(super) async fn front(&self) {
+    pub(super) async fn until_first_of_node(&self) {
         while self.queue.line.lock().first_own() != Some(self.since) {
-            self.wake.notified().await;
+            self.waker.notified().await;
         }
     }
 
-    /// Waits for a step of a release, for the first place, or until `again`. `None` if another request is ahead then.
+    /// Waits for a step of a release, for the first place, or until `due_at`. `None` if another request is ahead then.
     /// Meanwhile it answers roll calls.
-    pub(super) async fn cue(&mut self, again: Instant) -> Option<WakeReason> {
+    pub(super) async fn cue(&mut self, due_at: Instant) -> Option<WakeReason> {
         let env = &self.queues.peers.env;
         loop {
-            let is_due = env.now() >= again;
+            let is_due = env.now() >= due_at;
             {
                 let mut line = self.queue.line.lock();
                 if std::mem::take(&mut line.owes_answer) {
                     self.queue.announce.notify_one();
                 }
-                let was_first = std::mem::replace(&mut self.was_first, line.is_first(self.since));
-                if self.was_first
-                    && let Some(cue) = line.take_cue().or_else(|| (is_due || !was_first).then_some(WakeReason::Due))
-                {
-                    return Some(cue);
+                let is_first = line.is_first(self.since);
+                let has_become_first = is_first && !self.was_first;
+                self.was_first = is_first;
+                if is_first {
+                    if let Some(cue) = line.take_cue() {
+                        return Some(cue);
+                    }
+                    if is_due || has_become_first {
+                        return Some(WakeReason::Due);
+                    }
                 }
             }
             if is_due {
                 return None;
             }
-            let _either = env.within(again, self.wake.notified()).await;
+            let _either = env.within(due_at, self.waker.notified()).await;
         }
     }
 
     /// Repeats this node's place during a claim, so that a busy node does not look dead.
-    pub(super) async fn staying<T>(&self, mut claim: impl Future<Output = T> + Unpin) -> T {
+    pub(super) async fn keep_place_during<T>(&self, mut claim: impl Future<Output = T> + Unpin) -> T {
         let env = &self.queues.peers.env;
         let until = env.now() + self.queues.peers.allow(SLOW_CLAIM_MAX, 7);
         while env.now() < until {
-            match env.within(env.now() + SILENCE / 3, &mut claim).await {
+            match env.within(env.now() + SILENCE_MAX / 3, &mut claim).await {
                 Ok(answer) => return answer,
                 Err(_) => self.queue.announce.notify_one(),
             }
@@ -401,13 +413,14 @@ impl QueuedWaiter<'_> {
     /// Lets the other nodes go ahead while this node's first waiter gets no answer from the store, or takes its place back.
     pub(super) fn set_stalled(&self, is_stalled: bool) {
         let mut line = self.queue.line.lock();
-        if line.first_own() == Some(self.since) && std::mem::replace(&mut line.is_stalled, is_stalled) != is_stalled {
+        if line.first_own() == Some(self.since) && line.is_stalled != is_stalled {
+            line.is_stalled = is_stalled;
             self.queue.announce.notify_one();
         }
     }
 
     /// Keeps this node's place after a refused claim.
-    pub(super) fn stay(&self) {
+    pub(super) fn keep_place(&self) {
         self.queue.announce.notify_one();
     }
 
@@ -416,9 +429,9 @@ impl QueuedWaiter<'_> {
     }
 
     /// Spares the next waiter a claim for the release that this one has used.
-    pub(super) fn granted(&mut self, token: u64) {
-        self.queue.line.lock().granted = token;
-        self.owner = None;
+    pub(super) fn note_grant(&mut self, token: u64) {
+        self.queue.line.lock().granted_token = token;
+        self.caller = None;
     }
 }
 
@@ -431,7 +444,7 @@ impl Drop for QueuedWaiter<'_> {
         }
         // A caller whose timeout is shorter than a claim would stay first, and keep a free lease from all others.
         let keeps_place = self.has_claimed || !line.is_first(self.since);
-        line.leave(self.since, self.owner.take().filter(|_| keeps_place), self.queues.peers.env.now());
+        line.leave(self.since, self.caller.take().filter(|_| keeps_place), self.queues.peers.env.now());
         line.wake_first();
         self.queues.waiting.fetch_sub(1, Ordering::Relaxed);
     }

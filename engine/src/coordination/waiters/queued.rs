@@ -1,6 +1,6 @@
 //! The line of waiters for holders outside this process, such as the clients of a node's API.
 //!
-//! Uses [`Delegated`](crate::lease::DelegatedLeases). Tests: `engine/node/src/http/services/leases/tests`.
+//! Uses [`DelegatedLeases`](crate::lease::DelegatedLeases). Tests: `engine/node/src/http/services/leases/tests`.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::store::Store;
 /// Yes with the stored write, or no with the lease's holder.
 type QueuedAnswer = Result<DelegatedGrant, CurrentHolder>;
 
-/// As [`Delegated`](crate::lease::DelegatedLeases), with waiting and handing over.
+/// As [`DelegatedLeases`](crate::lease::DelegatedLeases), with waiting and handing over.
 pub struct QueuedLeases<'a, S: Store>(pub(in crate::coordination) &'a Coordination<S>);
 
 impl<S: Store> QueuedLeases<'_, S> {
@@ -53,7 +53,7 @@ impl<S: Store> QueuedLeases<'_, S> {
         Ok(answer.inspect(|grant| self.queues().note_grant(terms.resource.name(), grant)))
     }
 
-    /// See [`Delegated::renew`](crate::lease::DelegatedLeases::renew).
+    /// See [`DelegatedLeases::renew`](crate::lease::DelegatedLeases::renew).
     ///
     /// # Errors
     /// A seat or a presence; or unknown.
@@ -79,18 +79,19 @@ impl<S: Store> QueuedLeases<'_, S> {
     ) -> Result<QueuedAnswer, Error> {
         let name = resource.name();
         let queues = self.queues();
-        let mut tenure = queues.take_grant(name, |grant| grant.epoch == token && is_holder(&grant.owner, grant.ttl));
-        if tenure.is_none() && queues.knows_waiters(name) {
+        let mut last_grant =
+            queues.take_grant(name, |grant| grant.epoch == token && is_holder(&grant.owner, grant.ttl));
+        if last_grant.is_none() && queues.knows_waiters(name) {
             // The client has got or renewed its lease through another node.
             let read = self.0.delegated().last_grant(resource, token, &is_holder).await;
-            tenure = read.map_err(|error| error.during("release", name))?;
+            last_grant = read.map_err(|error| error.during("release", name))?;
         }
-        let offer = tenure.as_ref().and_then(|tenure| queues.offer(name, tenure.version));
-        let answer = match tenure.zip(offer) {
-            Some((tenure, offer)) => {
+        let offer = last_grant.as_ref().and_then(|last_grant| queues.offer(name, last_grant.version));
+        let answer = match last_grant.zip(offer) {
+            Some((last_grant, offer)) => {
                 let mut handover = HandoverResult::Unknown;
                 let offer = offer.inspect(|answer| handover = *answer);
-                let answer = self.0.delegated().hand_over(resource, tenure, offer).await?;
+                let answer = self.0.delegated().hand_over(resource, last_grant, offer).await?;
                 if answer.is_ok() && handover != HandoverResult::Stored {
                     self.tell_released(resource, token).await;
                 }

@@ -41,7 +41,8 @@ pub struct WebhookBody<'a> {
 
 impl<'a> WebhookBody<'a> {
     pub fn read(sent: &'a [u8]) -> Result<WebhookBody<'a>, BadBody> {
-        Ok(WebhookBody { sent, inflated: sent.starts_with(&GZIP).then(|| inflate(sent)).transpose()? })
+        let inflated = if sent.starts_with(&GZIP) { Some(inflate(sent)?) } else { None };
+        Ok(WebhookBody { sent, inflated })
     }
 
     pub fn sent(&self) -> &'a [u8] {

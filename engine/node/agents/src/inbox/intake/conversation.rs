@@ -10,7 +10,7 @@ use nodeproto::record::delivery::Hook;
 use super::form;
 use super::senders::json_at;
 
-/// The places that may have the channel of a Slack event. A direct message has a channel too.
+/// The JSON pointers that may have the channel of a Slack event. A direct message has a channel too.
 const SLACK_CHANNEL: &[&str] = &[
     "/event/channel",
     "/event/item/channel",
@@ -20,7 +20,7 @@ const SLACK_CHANNEL: &[&str] = &[
     "/event/channel/id",
 ];
 
-/// For each part of a key, the places that may have it. The first message of a thread has only `ts`.
+/// For each part of a key, the JSON pointers that may have it. The first message of a thread has only `ts`.
 const SLACK_THREAD: [&[&str]; 2] = [
     SLACK_CHANNEL,
     &[
@@ -51,20 +51,22 @@ pub fn of(company: &Company, hook: &Hook, text: &str) -> Option<ConversationKey>
         (Some(source), _) => values(source, text),
         (None, Scheme::Slack) => slack_values(hook, text),
         // This scheme is the default, so a sender of the operator's own has it too.
-        (None, Scheme::Github) if first(text, &["/sender/login", "/repository/full_name"]).is_none() => return None,
+        (None, Scheme::Github) if first_value(text, &["/sender/login", "/repository/full_name"]).is_none() => {
+            return None;
+        }
         (None, Scheme::Github) => github_values(hook, text),
         (None, Scheme::Gitlab) => gitlab_values(hook, text),
         (None, Scheme::Jira) => jira_values(text),
         // The object may be the customer itself, or a guest's payment or order.
-        (None, Scheme::Stripe) => first(text, STRIPE_CUSTOMER).map(|customer| vec![customer]),
-        (None, Scheme::Shopify) => first(text, SHOPIFY_CUSTOMER).map(|customer| vec![customer]),
+        (None, Scheme::Stripe) => first_value(text, STRIPE_CUSTOMER).map(|customer| vec![customer]),
+        (None, Scheme::Shopify) => first_value(text, SHOPIFY_CUSTOMER).map(|customer| vec![customer]),
         (None, _) => return None,
     };
-    Some(values.map_or_else(|| alone(hook), |values| ConversationKey::derived(name, &values)))
+    Some(values.map_or_else(|| own_conversation(hook), |values| ConversationKey::derived(name, &values)))
 }
 
 /// The key of a webhook that should name a conversation and does not, so that it shares nothing.
-fn alone(hook: &Hook) -> ConversationKey {
+fn own_conversation(hook: &Hook) -> ConversationKey {
     let name = &hook.integration;
     let id = hook.delivery_id();
     tracing::info!(integration = name, id, "webhook_without_conversation");
@@ -74,18 +76,21 @@ fn alone(hook: &Hook) -> ConversationKey {
 fn values(source: &KeySource, body: &str) -> Option<Vec<String>> {
     match source {
         KeySource::Shared => None,
-        KeySource::SlackThread => SLACK_THREAD.iter().map(|places| first(body, places)).collect(),
-        KeySource::GithubIssue => GITHUB_ISSUE.iter().map(|places| first(body, places)).collect(),
-        KeySource::Pointers(pointers) => pointers.iter().map(|pointer| at(body, pointer)).collect(),
+        KeySource::SlackThread => SLACK_THREAD.iter().map(|pointers| first_value(body, pointers)).collect(),
+        KeySource::GithubIssue => GITHUB_ISSUE.iter().map(|pointers| first_value(body, pointers)).collect(),
+        KeySource::Pointers(pointers) => pointers.iter().map(|pointer| value_at(body, pointer)).collect(),
     }
 }
 
 /// The channel of an event, or else its user. A slash command is a form, and the others in its channel do not see it.
 fn slack_values(hook: &Hook, body: &str) -> Option<Vec<String>> {
-    if let Some(value) = first(body, SLACK_CHANNEL).or_else(|| first(body, &["/event/user", "/user/id"])) {
+    if let Some(value) = first_value(body, SLACK_CHANNEL).or_else(|| first_value(body, &["/event/user", "/user/id"])) {
         return Some(vec![value]);
     }
-    let mut fields = hook.is_form.then(|| form::fields(&hook.body)).flatten()?;
+    if !hook.is_form {
+        return None;
+    }
+    let mut fields = form::fields(&hook.body)?;
     Some(vec![fields.remove("channel_id")?, fields.remove("user_id")?])
 }
 
@@ -94,17 +99,17 @@ fn github_values(hook: &Hook, body: &str) -> Option<Vec<String>> {
     if let Some(issue) = values(&KeySource::GithubIssue, body) {
         return Some(issue);
     }
-    let mut values = vec![first(body, GITHUB_ISSUE[0])?];
+    let mut values = vec![first_value(body, GITHUB_ISSUE[0])?];
     values.extend(hook.event.clone());
     // Each advisory has its own reporter.
-    values.extend(at(body, "/repository_advisory/ghsa_id"));
+    values.extend(value_at(body, "/repository_advisory/ghsa_id"));
     Some(values)
 }
 
 /// The issue. An internal or restricted comment is hidden from some of its readers.
 fn jira_values(body: &str) -> Option<Vec<String>> {
-    let mut values = vec![at(body, "/issue/key")?];
-    if json_at(body, "/comment/jsdPublic") == Some("false") || at(body, "/comment/visibility/value").is_some() {
+    let mut values = vec![value_at(body, "/issue/key")?];
+    if json_at(body, "/comment/jsdPublic") == Some("false") || value_at(body, "/comment/visibility/value").is_some() {
         values.push("internal".to_owned());
     }
     Some(values)
@@ -112,12 +117,12 @@ fn jira_values(body: &str) -> Option<Vec<String>> {
 
 /// The project, and the issue or merge request. GitLab numbers those two kinds apart.
 fn gitlab_values(hook: &Hook, body: &str) -> Option<Vec<String>> {
-    let mut values = vec![at(body, "/project/path_with_namespace")?];
-    let own_kind = at(body, "/object_kind").map(|kind| kind.replace("work_item", "issue"));
+    let mut values = vec![value_at(body, "/project/path_with_namespace")?];
+    let own_kind = value_at(body, "/object_kind").map(|kind| kind.replace("work_item", "issue"));
     for kind in ["issue", "merge_request"] {
         let is_own = own_kind.as_deref() == Some(kind);
         let object = if is_own { "object_attributes" } else { kind };
-        if let Some(number) = at(body, &format!("/{object}/iid")) {
+        if let Some(number) = value_at(body, &format!("/{object}/iid")) {
             values.extend([kind.to_owned(), number]);
         }
     }
@@ -128,21 +133,19 @@ fn gitlab_values(hook: &Hook, body: &str) -> Option<Vec<String>> {
     Some(values)
 }
 
-fn first(body: &str, places: &[&str]) -> Option<String> {
-    places.iter().find_map(|pointer| at(body, pointer))
+fn first_value(body: &str, pointers: &[&str]) -> Option<String> {
+    pointers.iter().find_map(|pointer| value_at(body, pointer))
 }
 
 /// The text or number at a JSON pointer. A number keeps its digits, because rounding would join two ids. So
 /// would a text with a damaged character.
-fn at(body: &str, pointer: &str) -> Option<String> {
+fn value_at(body: &str, pointer: &str) -> Option<String> {
     let value = json_at(body, pointer)?;
-    match value.starts_with(|first: char| first.is_ascii_digit() || first == '-') {
-        true => Some(value.to_owned()),
-        false => {
-            let text: String = serde_json::from_str(value).ok()?;
-            (!text.trim().is_empty() && !text.contains(char::REPLACEMENT_CHARACTER)).then_some(text)
-        }
+    if value.starts_with(|first: char| first.is_ascii_digit() || first == '-') {
+        return Some(value.to_owned());
     }
+    let text: String = serde_json::from_str(value).ok()?;
+    (!text.trim().is_empty() && !text.contains(char::REPLACEMENT_CHARACTER)).then_some(text)
 }
 
 #[cfg(test)]
@@ -230,15 +233,18 @@ mod tests {
     /// `Müller` and `Möller` in Latin-1 both read as this.
     #[test]
     fn text_with_a_damaged_character_names_no_conversation() {
-        assert_eq!(at("{\"customer\": \"M\u{fffd}ller\"}", "/customer"), None);
+        assert_eq!(value_at("{\"customer\": \"M\u{fffd}ller\"}", "/customer"), None);
     }
 
     #[test]
     fn pointer_reads_only_a_text_or_a_whole_number() {
         let body = r#" {"a/b": [{"id": 123456789012345678901234}], "n": null, "e": " ", "t": true, "s": "\u00fc"}"#;
-        assert_eq!(["/a~1b/0/id", "/s"].map(|pointer| at(body, pointer).unwrap()), ["123456789012345678901234", "ü"]);
+        assert_eq!(
+            ["/a~1b/0/id", "/s"].map(|pointer| value_at(body, pointer).unwrap()),
+            ["123456789012345678901234", "ü"]
+        );
         for pointer in ["/a~1b", "/a~1b/0", "/a~1b/1", "/n", "/e", "/t", "/s/x", "/absent"] {
-            assert_eq!(at(body, pointer), None, "{pointer}");
+            assert_eq!(value_at(body, pointer), None, "{pointer}");
         }
     }
 }

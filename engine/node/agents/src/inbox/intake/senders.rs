@@ -181,12 +181,17 @@ fn missing(header: &str) -> IntakeRefusal {
 
 /// The unparsed value at a JSON pointer.
 pub(super) fn json_at<'a>(body: &'a str, pointer: &str) -> Option<&'a str> {
-    pointer.split('/').skip(1).try_fold(body.trim_start(), |json, name| match json.starts_with('[') {
-        true => {
-            serde_json::from_str::<Vec<&RawValue>>(json).ok()?.get(name.parse::<usize>().ok()?).map(|item| item.get())
-        }
-        false => RawMembers::of(json).json(&name.replace("~1", "/").replace("~0", "~")),
-    })
+    let mut json = body.trim_start();
+    for name in pointer.split('/').skip(1) {
+        json = if json.starts_with('[') {
+            let items: Vec<&RawValue> = serde_json::from_str(json).ok()?;
+            let index: usize = name.parse().ok()?;
+            items.get(index)?.get()
+        } else {
+            RawMembers::of(json).json(&name.replace("~1", "/").replace("~0", "~"))?
+        };
+    }
+    Some(json)
 }
 
 /// The members of a JSON object, unparsed. Parsed, a stranger's body of tiny values would take 80 times its size.

@@ -97,7 +97,10 @@ pub(in crate::turn) fn of(company: &Company, delivery: &Delivery) -> Option<Stri
 
 /// The line that names a webhook's event, if its text has one, and its body.
 pub(in crate::turn) fn split(text: &str) -> (&str, &str) {
-    text.split_at(text.find('\n').filter(|_| text.starts_with("Event: ")).map_or(0, |end| end + 1))
+    match text.find('\n') {
+        Some(line_end) if text.starts_with("Event: ") => text.split_at(line_end + 1),
+        Some(_) | None => ("", text),
+    }
 }
 
 fn read(scheme: Scheme, body: &str) -> Option<String> {

@@ -14,16 +14,16 @@ const STEM_MAX: usize = NAME_MAX - 6;
 
 /// One name for each of `tools`. `servers` are all servers of the seat, `server` among them.
 pub(super) fn of(server: &str, tools: &[&str], servers: &[&str]) -> Vec<String> {
-    // The last number of each stem, so that many equal names cost no more than many different ones.
     let mut taken = BTreeSet::new();
-    let mut last = BTreeMap::new();
+    // The last number of each stem, so that many equal names cost no more than many different ones.
+    let mut last_numbers = BTreeMap::new();
     let name = |tool: &&str| {
         let whole = joined(server, tool);
         let numbered = |nth: usize| match nth {
-            1 => first(&whole, NAME_MAX).to_owned(),
-            _ => format!("{}_{nth}", first(&whole, STEM_MAX)),
+            1 => prefix(&whole, NAME_MAX).to_owned(),
+            _ => format!("{}_{nth}", prefix(&whole, STEM_MAX)),
         };
-        let last = last.entry(first(&whole, STEM_MAX).to_owned()).or_insert(1);
+        let last = last_numbers.entry(prefix(&whole, STEM_MAX).to_owned()).or_insert(1);
         let mut numbers = std::iter::once(1).chain(*last + 1..);
         let nth = numbers.find(|nth| taken.insert(numbered(*nth))).expect("there are enough numbers");
         *last = nth.max(*last);
@@ -31,9 +31,10 @@ pub(super) fn of(server: &str, tools: &[&str], servers: &[&str]) -> Vec<String> 
         if owner(&name, servers) == Some(server) {
             return name;
         }
+        // A tool of another server could get the same name.
         let digest = Sha256::digest(format!("{server}/{tool}"));
         let digest = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
-        format!("_{}_{digest:08x}", first(&whole, NAME_MAX - 10))
+        format!("_{}_{digest:08x}", prefix(&whole, NAME_MAX - 10))
     };
     tools.iter().map(name).collect()
 }
@@ -47,12 +48,12 @@ fn joined(server: &str, tool: &str) -> String {
 
 /// The one server that may use a name. `a__b__c` could be a tool of `a` or of `a__b`: the longer server gets it.
 fn owner<'a>(name: &str, servers: &[&'a str]) -> Option<&'a str> {
-    let could = servers.iter().filter(|server| name.starts_with(first(&joined(server, ""), STEM_MAX)));
-    could.min_by_key(|server| (Reverse(server.len()), **server)).copied()
+    let candidates = servers.iter().filter(|server| name.starts_with(prefix(&joined(server, ""), STEM_MAX)));
+    candidates.min_by_key(|server| (Reverse(server.len()), **server)).copied()
 }
 
-fn first(ascii: &str, most: usize) -> &str {
-    &ascii[..ascii.len().min(most)]
+fn prefix(ascii: &str, len_max: usize) -> &str {
+    &ascii[..ascii.len().min(len_max)]
 }
 
 #[cfg(test)]

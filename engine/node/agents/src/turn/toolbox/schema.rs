@@ -15,9 +15,8 @@ pub(super) fn accepted(schema: &Map<String, Value>) -> Value {
     let mut properties = top.get("properties").and_then(Value::as_object).cloned().unwrap_or_default();
     let mut offered = BTreeMap::<&String, Vec<&Value>>::new();
     let mut seen = BTreeSet::new();
-    for (name, property) in
-        branches(schema).into_iter().filter_map(|branch| branch.get("properties")?.as_object()).flatten()
-    {
+    let of_branches = branches(schema).into_iter().filter_map(|branch| branch.get("properties")?.as_object());
+    for (name, property) in of_branches.flatten() {
         if seen.insert((name, property.to_string())) {
             offered.entry(name).or_default().push(property);
         }

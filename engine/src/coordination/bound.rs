@@ -44,7 +44,7 @@ impl<S: Store> Coordination<S> {
     ///
     /// ```no_run
     /// # use engine::{Acquire, Request};
-    /// # async fn hold(fleet: crate::Coordination) -> Result<(), crate::Error> {
+    /// # async fn hold(fleet: engine::Coordination) -> Result<(), engine::Error> {
     /// fleet.bind_seats(std::time::Duration::from_secs(900)).await?;
     /// if let Acquire::Held(presence) = fleet.announce("ready".into()).await?
     ///     && let Acquire::Held(seat) = fleet.acquire_under(presence.handle(), Request::new("seat:ada")).await?

@@ -258,9 +258,8 @@ impl<S: Store> Budget<S> {
         check_tokens(tokens)?;
         self.check_account()?;
         let charge = Box::pin(self.clone().count(id.map(str::to_owned), tokens));
-        let receipt = outliving(self.shared.coordination.env(), charge)
-            .await
-            .map_err(|cause| self.shared.in_doubt("charge", cause))??;
+        let ended = outliving(self.shared.coordination.env(), charge).await;
+        let receipt = ended.map_err(|cause| self.shared.in_doubt("charge", cause))??;
         let unreadable = || self.shared.in_doubt("charge", Cause::Undecodable("its receipt lacks a window".into()));
         let result = receipt.result(&self.shared.zone).ok_or_else(unreadable)?;
         Ok(result.map_err(|(scope, refusal)| Refused { scope, refusal }))

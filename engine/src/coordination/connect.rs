@@ -48,8 +48,8 @@ enum ConnectTarget {
 /// prints them. The connection then also leaves a server that is cut off from the others.
 ///
 /// ```no_run
-/// # async fn connected() -> Result<(), crate::Error> {
-/// let coordination = crate::connect("nats://127.0.0.1:4222").node("n1").await?;
+/// # async fn connected() -> Result<(), engine::Error> {
+/// let coordination = engine::connect("nats://127.0.0.1:4222").node("n1").await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -57,8 +57,8 @@ pub fn connect(url: impl Into<String>) -> Connect {
     Connect::to(ConnectTarget::Url(url.into()))
 }
 
-/// Connects with all settings of an [`Access`]: to an external NATS, or to a [`NodeBroker`](crewlet_cluster::broker::NodeBroker). While
-/// the cluster has no quorum, this fails with an error that [`Error::is_retriable`] accepts, and the caller connects again.
+/// Connects with all settings of an [`Access`]: to an external NATS, or to a node's broker. While the cluster has no
+/// quorum, this fails with an error that [`Error::is_retriable`] accepts, and the caller connects again.
 pub fn connect_to(access: Access) -> Connect {
     let prefix = access.prefix().to_owned();
     Connect::to(ConnectTarget::Access(access)).prefix(prefix)

@@ -17,8 +17,8 @@ impl<S: Store> Coordination<S> {
     /// ```
     /// # use engine::{Acquire, Request};
     /// # #[tokio::main]
-    /// # async fn main() -> Result<(), crate::Error> {
-    /// # let fleet = crate::embedded().await?;
+    /// # async fn main() -> Result<(), engine::Error> {
+    /// # let fleet = engine::embedded().await?;
     /// let requests = (0..100).map(|number| Request::new(format!("seat:{number}")));
     /// let mut held = Vec::new();
     /// for answer in fleet.acquire_all(requests).await {

@@ -16,8 +16,8 @@ impl<S: Store> Coordination<Buckets<S>> {
     /// ```
     /// # use std::time::Duration;
     /// # #[tokio::main]
-    /// # async fn main() -> Result<(), crate::Error> {
-    /// let coordination = crate::embedded().await?;
+    /// # async fn main() -> Result<(), engine::Error> {
+    /// let coordination = engine::embedded().await?;
     /// let _lease = coordination.wait_for("lock:report", Duration::from_secs(30)).await?;
     /// let metrics = coordination.metrics();
     /// assert_eq!(metrics.leases_held("lock"), Some(1));

@@ -165,7 +165,7 @@ async fn set_subject(jetstream: &Jetstream, bucket: &str, subject: String) -> Re
 const OLDER_NAME_BYTES_MAX: usize = 64;
 
 /// The name of an older release's bucket for a `kind` such as `group`.
-fn own_bucket(prefix: &str, kind: &str, name: &str, slot: &Slot) -> String {
+fn older_bucket_name(prefix: &str, kind: &str, name: &str, slot: &Slot) -> String {
     format!("{prefix}-{kind}-{name}_{}", slot.name)
 }
 
@@ -184,17 +184,17 @@ async fn close_groups_and_move_budgets<S: Store>(
     let prefix = &config.prefix;
     let streams = jetstream.stream_names(jetstream.deadline()).await?;
     for group in names_of(&streams, prefix, "group", &EPOCHS) {
-        let bucket = own_bucket(prefix, "group", group, &EPOCHS);
+        let bucket = older_bucket_name(prefix, "group", group, &EPOCHS);
         set_subject(jetstream, &bucket, subject_of_epochs(&bucket)).await?;
     }
     for budget in names_of(&streams, prefix, "budget", &BUDGETS) {
         // A budget has no leases, so these buckets are those of a fleet with such a prefix.
-        let is_fleet = streams.contains(&stream_of(&own_bucket(prefix, "budget", budget, &LEASES)));
+        let is_fleet = streams.contains(&stream_of(&older_bucket_name(prefix, "budget", budget, &LEASES)));
         let Ok(below) = KeyPrefix::budget(budget) else { continue };
         if !is_fleet {
             let spec = BucketSpec::of(&BUDGETS, prefix, config.lease_ttl, config.replicas);
             let budgets = store.open_or_create(&BUDGETS, &spec).await?;
-            move_budget(jetstream, &own_bucket(prefix, "budget", budget, &BUDGETS), &budgets, &below).await?;
+            move_budget(jetstream, &older_bucket_name(prefix, "budget", budget, &BUDGETS), &budgets, &below).await?;
         }
     }
     Ok(())
@@ -216,8 +216,8 @@ async fn move_budget<B: Bucket>(
     let mut newest = BTreeMap::new();
     let mut next = Some(PageCursor::default());
     while let Some(cursor) = next {
-        let entries;
-        (entries, next) = bulk::page(&old, cursor).await?;
+        let (entries, following) = bulk::page(&old, cursor).await?;
+        next = following;
         newest.extend(entries.into_iter().map(|(key, version)| (below.key(&key), version.value)));
     }
     let moved = newest.into_iter().filter_map(|(key, value)| Some((key, without_batches(value?))));
@@ -247,7 +247,7 @@ pub(crate) async fn retire_older_group(
         return Ok(None);
     }
     let store = NatsStore::new(jetstream.clone(), StorageType::File);
-    let bucket_of = |slot| own_bucket(prefix, "group", group, slot);
+    let bucket_of = |slot| older_bucket_name(prefix, "group", group, slot);
     let Some(leases) = store.open_existing(&bucket_of(&LEASES)).await? else { return Ok(None) };
     let epochs = bucket_of(&EPOCHS);
     // No group has a base, so these buckets are those of a fleet with such a prefix.

@@ -49,7 +49,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let now = self.env.now();
         self.resign();
         if self.presence.is_some() {
-            // This is not the first presence. After an outage, the others are about to return too.
+            // An earlier presence has ended. After an outage, the others are about to return too.
             self.options.may_start_alone = false;
         }
         self.presence = token.map(|token| PresenceTenure { token, began: now });

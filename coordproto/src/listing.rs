@@ -22,7 +22,7 @@ use crate::answer::Cause;
 use crate::jetstream::IndexSubjects;
 use crate::key::{Key, KeyFilter};
 pub use cursor::PageCursor;
-pub use full_scan::{FullScan, goes_on, is_drained};
+pub use full_scan::{FullScan, check_progress, prefers_full_scan};
 pub use history::{ListingHistory, MIRROR_BYTES_MAX};
 pub use mirror::{BucketMirror, MirrorProof, MirrorRound, StreamHead, StreamOrigin, StreamTail};
 pub use pages::{PAGED_KEYS_MAX, PagedIndex};

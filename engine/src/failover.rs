@@ -9,7 +9,7 @@ use coordproto::answer::{Cause, Unknown};
 use crate::env::{Env, Instant};
 
 /// Longer than an election. One takes up to 9 s, and a split vote needs a second one.
-pub const OVER_WITHIN: Duration = Duration::from_secs(20);
+pub const ELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A write is sent again early only while more than its usual 5 s are left.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(6);
@@ -23,9 +23,9 @@ tokio::task_local! {
     static REPLY_BY: Option<Instant>;
 }
 
-/// Runs `work`, and lets it wait [`OVER_WITHIN`] for a leader. See [`wait_until`].
+/// Runs `work`, and lets it wait [`ELECTION_TIMEOUT`] for a leader. See [`wait_until`].
 pub fn wait<F: Future>(env: &Env, work: F) -> impl Future<Output = F::Output> + use<F> {
-    wait_until(Some(env.now() + OVER_WITHIN), work)
+    wait_until(Some(env.now() + ELECTION_TIMEOUT), work)
 }
 
 /// Runs `work`, and lets it outlast a leader that steps down, but not an election. That leader drops the writes under way,

@@ -58,7 +58,7 @@ impl ClassCalls {
                 let mut calls = counts[place].lock();
                 match call.verb {
                     BucketVerb::Read => calls.read += 1,
-                    BucketVerb::Copy => calls.copy += 1,
+                    BucketVerb::ReadBatch => calls.batches += 1,
                     BucketVerb::Put => calls.put += 1,
                     _ => {}
                 }

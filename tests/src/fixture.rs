@@ -14,7 +14,7 @@ use engine::lease::{LeaseClaim, LeaseConfig, LeaseRequest, Leases, Refusal, Tenu
 use engine::slots::BucketSettings;
 use engine::store::counting::RequestCounts;
 use engine::store::faulty::{BucketCall, BucketVerb, Fault};
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{Bucket, BucketWatch, Listing, ReadConsistency, Store};
 use futures_util::FutureExt;
 use kit::Wait;
@@ -125,7 +125,7 @@ where
 /// Makes the first batch get of a listing stale.
 pub(crate) fn behind_once() -> impl FnMut(&BucketCall<'_>) -> Fault + Send + 'static {
     let mut behind = true;
-    move |call| if call.verb == BucketVerb::Copy && take(&mut behind) { Fault::Stale } else { Fault::None }
+    move |call| if call.verb == BucketVerb::ReadBatch && take(&mut behind) { Fault::Stale } else { Fault::None }
 }
 
 thread_local! {
@@ -176,7 +176,7 @@ pub fn class(name: &str) -> KeyClass {
 /// # Errors
 /// Unknown.
 pub async fn list<B: Bucket>(bucket: &B, class_name: &str) -> Result<Listing, Unknown> {
-    bucket.list(&class(class_name).filter(), &ReadConsistency::Leader, bucket.env().now() + LIST_WITHIN).await
+    bucket.list(&class(class_name).filter(), &ReadConsistency::Leader, bucket.env().now() + LIST_TIMEOUT).await
 }
 
 /// A watch of a bucket's keys of a class.
@@ -184,7 +184,7 @@ pub async fn list<B: Bucket>(bucket: &B, class_name: &str) -> Result<Listing, Un
 /// # Errors
 /// Unknown.
 pub async fn watch<B: Bucket>(bucket: &B, class_name: &str) -> Result<BucketWatch<B::KeyScan>, Unknown> {
-    bucket.watch(&class(class_name).filter(), bucket.env().now() + LIST_WITHIN).await
+    bucket.watch(&class(class_name).filter(), bucket.env().now() + LIST_TIMEOUT).await
 }
 
 /// A lease request with the TTL in force.
@@ -203,7 +203,7 @@ pub async fn held<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Tenure 
 /// Claims a lease, and expects a refusal.
 pub async fn refused<S: Store>(leases: &Leases<S>, terms: &LeaseRequest) -> Refusal {
     match leases.claim(terms).await.expect("a definite answer") {
-        LeaseClaim::Held(lease) => panic!("{} for {}: held at epoch {}", terms.resource, terms.owner, lease.epoch()),
+        LeaseClaim::Held(lease) => panic!("{} for {}: held at epoch {}", terms.resource, terms.owner, lease.token()),
         LeaseClaim::Refused(refusal) => refusal,
     }
 }

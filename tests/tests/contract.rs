@@ -438,6 +438,7 @@ contract! {
         what_names_no_delivery_is_refused
         a_claim_without_an_answer_suppresses_nothing
         the_past_frees_no_delivery
+        body_without_an_id_is_a_retry_only_of_the_newest
     }
     ledger {
         a_trigger_is_recorded_once

@@ -10,8 +10,9 @@ use std::collections::BTreeSet;
 use tidy::tree::{self, File};
 
 /// Flags of other programs in the documentation.
-const FOREIGN_FLAGS: [&str; 18] = [
+const FOREIGN_FLAGS: [&str; 19] = [
     "--lib",
+    "--no-deps",
     "--data-binary",
     "--foreground",
     "--git",

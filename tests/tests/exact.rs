@@ -22,7 +22,7 @@ use engine::jetstream::{CostMeter, Jetstream};
 use engine::lease::{LeaseClaim, LeaseConfig, LeaseRequest, Leases, ReleaseAnswer, RenewAnswer, Tenure};
 use engine::slots::BucketSettings;
 use engine::slots::budgets::{Budgets, Caps, ChargeDecision};
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::nats::NatsStore;
 use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join, join_all};
@@ -430,7 +430,7 @@ async fn records<B: Bucket>(found: &mut Found, gauge: &Gauge, bucket: &B) {
         .await;
     found
         .of("list 100 records, certified by the leader", async |_| {
-            let by = bucket.env().now() + LIST_WITHIN;
+            let by = bucket.env().now() + LIST_TIMEOUT;
             let (listing, counts) =
                 gauge.counted(bucket.list(&class("other").filter(), &ReadConsistency::Leader, by)).await;
             assert_eq!(listing.map(|listing| listing.entries.len()), Ok(SEATS));

@@ -366,7 +366,12 @@ pub struct ConsumerConfig {
 impl ConsumerConfig {
     /// A push consumer for scans and watches. It sends the last message of every subject, then new messages. It lives as long
     /// as the client's connection.
-    pub fn pass(name: String, deliver_subject: String, filter: &str, inactive_threshold: Duration) -> ConsumerConfig {
+    pub fn key_scan(
+        name: String,
+        deliver_subject: String,
+        filter: &str,
+        inactive_threshold: Duration,
+    ) -> ConsumerConfig {
         ConsumerConfig {
             name,
             durable_name: None,
@@ -388,12 +393,12 @@ impl ConsumerConfig {
     }
 
     /// A pull consumer for one full scan: the last message of every subject, then new messages.
-    pub fn drain(name: String, filter: &str, inactive_threshold: Duration) -> ConsumerConfig {
+    pub fn full_scan(name: String, filter: &str, inactive_threshold: Duration) -> ConsumerConfig {
         ConsumerConfig {
             deliver_subject: None,
             flow_control: false,
             idle_heartbeat: Duration::ZERO,
-            ..ConsumerConfig::pass(name, String::new(), filter, inactive_threshold)
+            ..ConsumerConfig::key_scan(name, String::new(), filter, inactive_threshold)
         }
     }
 
@@ -557,12 +562,12 @@ mod tests {
 
     #[test]
     fn an_ephemeral_pass_says_nothing_that_a_push_consumer_may_not() {
-        let config = ConsumerConfig::pass("c".into(), "_D.c".into(), "$KV.t.>", Duration::from_secs(5));
+        let config = ConsumerConfig::key_scan("c".into(), "_D.c".into(), "$KV.t.>", Duration::from_secs(5));
         let body: serde_json::Value = serde_json::from_slice(&consumer_create("KV_t", &config)).unwrap();
         assert_eq!(body["config"]["deliver_policy"], "last_per_subject");
         assert_eq!(body["config"]["idle_heartbeat"], 1_000_000_000u64);
         assert!(body["config"].get("durable_name").is_none() && body["config"].get("ack_wait").is_none());
-        let drain = ConsumerConfig::drain("d".into(), "$KV.t.>", Duration::from_secs(5));
+        let drain = ConsumerConfig::full_scan("d".into(), "$KV.t.>", Duration::from_secs(5));
         let body: serde_json::Value = serde_json::from_slice(&consumer_create("KV_t", &drain)).unwrap();
         assert_eq!(body["config"]["deliver_policy"], "last_per_subject");
         for field in ["deliver_subject", "flow_control", "idle_heartbeat"] {

@@ -15,7 +15,7 @@ use crate::key::Key;
 const LARGE_CLASS_KEYS_MIN: u64 = 1_024;
 
 /// Whether a full scan is the cheaper listing: for a large class that fills most of its bucket.
-pub fn is_drained(keys: u64, records: u64) -> bool {
+pub fn prefers_full_scan(keys: u64, records: u64) -> bool {
     (LARGE_CLASS_KEYS_MIN..=KEYS_MAX).contains(&keys) && records <= keys + keys / 8
 }
 
@@ -24,7 +24,7 @@ pub fn is_drained(keys: u64, records: u64) -> bool {
 ///
 /// # Errors
 /// When it must stop: the bucket holds too many records, or more than twice the counted records arrived.
-pub fn goes_on(delivered: u64, counted: u64) -> Result<(), Cause> {
+pub fn check_progress(delivered: u64, counted: u64) -> Result<(), Cause> {
     let most = KEYS_MAX + KEYS_MAX / 8;
     if counted > most {
         return Err(Cause::TooMany { keys: counted, most });

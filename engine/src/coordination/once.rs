@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use super::Coordination;
 use crate::backoff::Backoff;
 use crate::failover;
-pub use crate::slots::budgets::SETTLE_WITHIN;
+pub use crate::slots::budgets::SETTLE_TIMEOUT;
 use crate::slots::ledger::ChargeIds;
 use crate::store::{NewestVersion, Store};
 
@@ -94,7 +94,7 @@ impl<S: Store> Coordination<S> {
                     unknown.landing == Landing::Settled || coordination.store_result(&ids, &id, &record, None).await
                 }
                 Ok(None) => {
-                    let counted = failover::wait_until(Some(coordination.env().now() + SETTLE_WITHIN), count).await;
+                    let counted = failover::wait_until(Some(coordination.env().now() + SETTLE_TIMEOUT), count).await;
                     record.progress = match &counted {
                         Ok(progress) => progress.clone(),
                         Err(error) if is_in_doubt(error) => ChargeProgress::InDoubt,
@@ -120,7 +120,7 @@ impl<S: Store> Coordination<S> {
 
     /// The reply of a task that goes on without its caller.
     pub(super) async fn wait_for_reply<T>(&self, id: &str, replied: oneshot::Receiver<T>) -> Result<T, IdError> {
-        let cause = match self.env().within(self.env().now() + failover::OVER_WITHIN, replied).await {
+        let cause = match self.env().within(self.env().now() + failover::ELECTION_TIMEOUT, replied).await {
             Ok(Ok(reply)) => return Ok(reply),
             // The process shuts down.
             Ok(Err(_)) => Cause::Disconnected,
@@ -162,7 +162,7 @@ impl<S: Store> Coordination<S> {
 
     async fn keep_storing(&self, ids: &ChargeIds<S::Bucket>, id: &str, record: &ChargeRecord) {
         let mut backoff = Backoff::default();
-        let until = self.env().now() + SETTLE_WITHIN;
+        let until = self.env().now() + SETTLE_TIMEOUT;
         while self.env().now() < until {
             backoff.wait(self.env()).await;
             if self.store_result(ids, id, record, None).await {

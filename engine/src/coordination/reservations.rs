@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use tokio::sync::oneshot;
 
 use super::Coordination;
-use super::once::{IdError, SETTLE_WITHIN, answer_repeat};
+use super::once::{IdError, SETTLE_TIMEOUT, answer_repeat};
 use crate::failover;
 use crate::slots::budgets::{Budgets, NoRoom, Reservation, Terms, outliving};
 use crate::slots::ledger::ChargeIds;
@@ -77,9 +77,9 @@ impl<S: Store> ReservationsById<S> {
         charge::key(id)?;
         let env = self.coordination.env();
         let mut record = self.attempt(ReservationStage::Reserve, terms.seat.clone(), terms.tokens);
-        let until = Some(env.now() + SETTLE_WITHIN);
+        let until = Some(env.now() + SETTLE_TIMEOUT);
         let held = Box::pin(failover::wait_until(until, self.budgets.reserve(terms, windows, now)));
-        let held = env.within(env.now() + failover::OVER_WITHIN, held).await;
+        let held = env.within(env.now() + failover::ELECTION_TIMEOUT, held).await;
         let earlier = match held.unwrap_or_else(|_| Err(Unknown::in_flight("reserve", id, Cause::Timeout).into()))? {
             // The first attempt may be what takes the room.
             Err(no_room) => match self.find(id).await? {

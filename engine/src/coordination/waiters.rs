@@ -110,7 +110,7 @@ struct ClaimAnswer<S: Store> {
 impl<S: Store> ClaimAnswer<S> {
     fn token(&self) -> Option<u64> {
         match &self.claim {
-            LeaseClaim::Held(tenure) => Some(tenure.epoch()),
+            LeaseClaim::Held(tenure) => Some(tenure.token()),
             LeaseClaim::Refused(_) => None,
         }
     }
@@ -135,7 +135,7 @@ impl<S: Store> Coordination<S> {
             };
             match wait.run().await {
                 Ok(ClaimAnswer { claim: LeaseClaim::Held(tenure), reserved: Some(mut reserved) }) => {
-                    reserved.listening = self.0.queues.held_here(terms.resource.name(), tenure.epoch());
+                    reserved.listening = self.0.queues.held_here(terms.resource.name(), tenure.token());
                     return Ok(self.keep(tenure, terms.ttl, reserved));
                 }
                 Ok(_) => {}
@@ -349,14 +349,14 @@ pub(super) async fn release<S: Store>(
         }
         None => {
             if queues.listens_for(name) {
-                queues.tell(name, &WaiterNotice::Releasing(tenure.epoch())).await;
+                queues.tell(name, &WaiterNotice::Releasing(tenure.token())).await;
             }
             leases.release(tenure).await?
         }
     };
     free_name();
     if handover != HandoverResult::Stored {
-        queues.tell(name, &WaiterNotice::Released(tenure.epoch(), leases.known_release(tenure.resource()))).await;
+        queues.tell(name, &WaiterNotice::Released(tenure.token(), leases.known_release(tenure.resource()))).await;
     }
     Ok(release)
 }

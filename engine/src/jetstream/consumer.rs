@@ -73,7 +73,7 @@ impl Jetstream {
     ///
     /// # Errors
     /// As [`Jetstream::create_consumer`]. No consumer is left behind.
-    pub async fn pass(
+    pub async fn scan_keys(
         &self,
         stream: &str,
         filter: &str,
@@ -84,7 +84,7 @@ impl Jetstream {
         self.start_scan(stream, filter, adapt, Duration::ZERO, by).await
     }
 
-    /// As [`Jetstream::pass`], of all records after sequence `after`. The broker may need `counting_time` to count them.
+    /// As [`Jetstream::scan_keys`], of all records after sequence `after`. The broker may need `counting_time` to count them.
     pub(crate) async fn scan_after(
         &self,
         stream: &str,
@@ -128,7 +128,7 @@ impl Jetstream {
     ) -> Result<ConsumerScan, Unknown> {
         let deliveries = ConsumerSubscription::subscribe(self, "pass", stream, filter, by).await?;
         let name = deliveries.consumer().to_owned();
-        let config = adapt(ConsumerConfig::pass(name, deliveries.inbox().to_owned(), filter, ORPHAN_LIFETIME));
+        let config = adapt(ConsumerConfig::key_scan(name, deliveries.inbox().to_owned(), filter, ORPHAN_LIFETIME));
         let to_deliver = self.create_consumer(stream, &config, by).await?;
         Ok(ConsumerScan { deliveries, to_deliver })
     }

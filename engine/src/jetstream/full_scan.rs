@@ -15,7 +15,7 @@ use coordproto::answer::{Cause, Unknown};
 use coordproto::jetstream::UnreadableReply;
 use coordproto::jetstream::requests::{self, ConsumerConfig, DRAIN_BYTES};
 use coordproto::jetstream::verdict::{PullEnd, pull_end};
-use coordproto::listing::goes_on;
+use coordproto::listing::check_progress;
 
 use super::batch_get::StreamRecord;
 use super::connection::Jetstream;
@@ -42,17 +42,17 @@ impl Jetstream {
     /// # Errors
     /// Unknown at the deadline, or when the connection, the consumer or a delivery is lost. Also when writes are faster
     /// than the scan. Discard the records then. No consumer is left behind.
-    pub async fn drain(
+    pub async fn scan_all(
         &self,
         stream: &str,
         filter: &str,
         by: Instant,
         take: impl FnMut(StreamRecord),
     ) -> Result<FullScan, Unknown> {
-        self.drain_while(stream, filter, by, goes_on, take).await
+        self.drain_while(stream, filter, by, check_progress, take).await
     }
 
-    /// As [`Jetstream::drain`], but `check_progress` decides from the delivered and the counted records whether to go on.
+    /// As [`Jetstream::scan_all`], but `check_progress` decides from the delivered and the counted records whether to go on.
     /// After an error, the records so far are the replica's first ones, with none left out.
     pub(crate) async fn drain_while(
         &self,
@@ -63,7 +63,7 @@ impl Jetstream {
         mut take: impl FnMut(StreamRecord),
     ) -> Result<FullScan, Unknown> {
         let mut deliveries = ConsumerSubscription::subscribe(self, OP, stream, filter, by).await?;
-        let config = ConsumerConfig::drain(deliveries.consumer().to_owned(), filter, ORPHAN_LIFETIME);
+        let config = ConsumerConfig::full_scan(deliveries.consumer().to_owned(), filter, ORPHAN_LIFETIME);
         let counted = self.create_consumer(stream, &config, by.min(self.env().now() + CONSUMER_CREATE_TIMEOUT)).await?;
         check_progress(0, counted).map_err(|cause| deliveries.unknown(cause))?;
         // The pulls follow one another, so they share one permit.

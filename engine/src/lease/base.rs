@@ -24,7 +24,7 @@ use coordproto::slot::Slot;
 use futures_util::future::try_join;
 use parking_lot::Mutex;
 
-use super::ROUNDS;
+use super::CONFLICTS_MAX;
 use super::held::SendTime;
 use crate::broadcast::Broadcast;
 use crate::env::{Env, Instant};
@@ -267,7 +267,7 @@ impl<B: Bucket> TokenBase<B> {
         let read = failover::by_quorum(async { self.epochs.read(&self.key, by).await });
         let (mut stored, mut observed) = try_join(Box::pin(read), self.describe(by)).await?;
         let mut is_behind_barrier = false;
-        for _ in 0..ROUNDS {
+        for _ in 0..CONFLICTS_MAX {
             let record = self.decode(stored.as_ref())?;
             let restarts = self.bucket.notes().restarts();
             let has_gone_back = earlier.as_ref().is_some_and(|earlier| {
@@ -312,7 +312,7 @@ impl<B: Bucket> TokenBase<B> {
                 restarts,
             });
         }
-        Err(self.unknown(Cause::Contended { rounds: ROUNDS }))
+        Err(self.unknown(Cause::Contended { rounds: CONFLICTS_MAX }))
     }
 
     /// The bucket's term. Within [`failover::wait`], it waits for a connection as a read does.

@@ -152,7 +152,7 @@ impl<B: Bucket> LeasesInner<B> {
         let record = next.record().map_err(|cause| Unknown::settled("renew", "", cause))?;
         let ttl_ms = u64::try_from(terms.ages.seat_ttl.as_millis()).unwrap_or(u64::MAX);
         let node = &binding.presence.resource().name()["node:".len()..];
-        let under = Some(Box::new(BoundPresence::new(node, binding.presence.epoch(), terms.since)));
+        let under = Some(Box::new(BoundPresence::new(node, binding.presence.token(), terms.since)));
         next.value = LeaseRecord { ttl_ms, under, ..record }.encode();
         next.ttl = terms.trusted_for();
         Ok(())

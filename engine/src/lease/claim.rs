@@ -25,7 +25,7 @@ use super::expected::ExpectedRecord;
 use super::held::{LastWrite, SendTime};
 use super::operation::LeaseOperation;
 use super::rollback::{ReplacedVersion, RollbackGuard};
-use super::{Leases, LeasesInner, ROUNDS, Tenure, contended};
+use super::{CONFLICTS_MAX, Leases, LeasesInner, Tenure, contended};
 use crate::priority::Priority;
 use crate::safe_default::OrSafeDefault;
 use crate::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent, check_size};
@@ -165,7 +165,7 @@ pub(super) struct ClaimAttempt<'a, B: Bucket> {
     /// The base from before this claim last learnt a revision.
     learnt_under: u64,
     /// Whether this round met another claim's write: a rival's, or a live record of the same owner. Some claim then makes
-    /// progress, so the round counts against [`ROUNDS`] only after the deadline. A busy lock can be free at many reads in a
+    /// progress, so the round counts against [`CONFLICTS_MAX`] only after the deadline. A busy lock can be free at many reads in a
     /// row, and taken again before each write.
     expects_progress: bool,
     /// `InFlight` once a write was stored that granted no lease.
@@ -196,7 +196,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
         })
     }
 
-    /// Runs rounds until one has a definite answer, or [`ROUNDS`] of them have made no progress.
+    /// Runs rounds until one has a definite answer, or [`CONFLICTS_MAX`] of them have made no progress.
     async fn run(&mut self) -> Result<LeaseClaim, Error> {
         let inner = self.inner;
         let resource = &self.terms.resource;
@@ -223,7 +223,7 @@ impl<'a, B: Bucket> ClaimAttempt<'a, B> {
             if !expects_progress || inner.env.now() >= deadline {
                 conflicts += 1;
             }
-            if conflicts == ROUNDS {
+            if conflicts == CONFLICTS_MAX {
                 break;
             }
         }

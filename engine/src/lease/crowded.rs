@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::LeasesInner;
 use crate::env::Instant;
 use crate::store::listing::large::{self, LARGE};
-use crate::store::listing::{LIST_WITHIN, unfinished};
+use crate::store::listing::{LIST_TIMEOUT, unfinished};
 use crate::store::{Bucket, BucketWatch, Listing, ReadConsistency};
 
 /// Any class in the bucket `duties`. They share their clock.
@@ -91,7 +91,7 @@ impl<B: Bucket> LeasesInner<B> {
         filter: &'a KeyFilter,
     ) -> Result<(Listing, CrowdedChanges<'a>), Unknown> {
         let bucket = &self.duties;
-        let by = self.env.now() + LIST_WITHIN;
+        let by = self.env.now() + LIST_TIMEOUT;
         let Some(listing) = self.list_crowded(filter, &ReadConsistency::Leader, by).await? else {
             return watch_all(bucket, filter).await;
         };

@@ -15,7 +15,7 @@ use coordproto::record::lease::LeaseRecord;
 use super::expected::ExpectedRecord;
 use super::held::{SendTime, lasts};
 use super::operation::LeaseOperation;
-use super::{LeaseClaim, Leases, LeasesInner, ROUNDS, Refusal, Tenure, contended};
+use super::{CONFLICTS_MAX, LeaseClaim, Leases, LeasesInner, Refusal, Tenure, contended};
 use crate::env::Instant;
 use crate::priority::Priority;
 use crate::store::{Bucket, ExpectedRevision, PutAnswer, Store, WriteContent};
@@ -44,7 +44,7 @@ impl DelegatedGrant {
     pub(super) fn of(lease: &Tenure, terms: &LeaseRequest) -> DelegatedGrant {
         DelegatedGrant {
             owner: lease.owner().to_owned(),
-            epoch: lease.epoch(),
+            epoch: lease.token(),
             sent: lease.confirmed(),
             lasts: lasts(terms.ttl),
             ttl: terms.ttl,
@@ -170,7 +170,7 @@ impl<B: Bucket> LeasesInner<B> {
         let mut found = self.duties.get(resource.key()).await?;
         // Whether `found` is known not to be a stale read. Only then may the holder hear that it has lost the lease.
         let mut is_current = false;
-        for round in 0..ROUNDS {
+        for round in 0..CONFLICTS_MAX {
             let record = found.as_ref().map(LeaseRecord::of).transpose();
             let record = record.map_err(|cause| Unknown::settled("read", resource.name(), cause))?.flatten();
             // Tokens only grow, so a record that has reached this one is not from before the tenure.

@@ -146,7 +146,7 @@ impl Tenure {
     }
 
     /// The fencing token.
-    pub fn epoch(&self) -> u64 {
+    pub fn token(&self) -> u64 {
         self.0.token
     }
 
@@ -182,7 +182,7 @@ impl Tenure {
     /// That write, as a waiter must know it to replace it.
     pub(crate) fn last_version(&self) -> KnownVersion {
         let last = self.0.last.lock();
-        KnownVersion { revision: last.revision, token: self.epoch(), base: last.base }
+        KnownVersion { revision: last.revision, token: self.token(), base: last.base }
     }
 
     pub(super) fn ttl(&self) -> Duration {
@@ -291,7 +291,7 @@ impl LastTenures {
     pub(super) fn hold(&self, resource: &Resource, owner: &Arc<str>, token: u64, write: LastWrite) -> Tenure {
         let mut resources = self.by_name.lock();
         if let Some(lease) = resources.get(resource.name())
-            && (lease.epoch(), lease.owner()) == (token, owner)
+            && (lease.token(), lease.owner()) == (token, owner)
         {
             lease.note_stored(write);
             return lease.clone();
@@ -308,9 +308,9 @@ impl LastTenures {
 
     pub(super) fn standing(&self, resource: &Resource, epoch: u64, env: &Env) -> TenureStanding {
         let last = self.by_name.lock().get(resource.name()).cloned();
-        match last.filter(|lease| lease.epoch() >= epoch) {
+        match last.filter(|lease| lease.token() >= epoch) {
             // A bucket that has lost writes can show an earlier tenure as live again.
-            Some(lease) if lease.epoch() > epoch => TenureStanding::Over,
+            Some(lease) if lease.token() > epoch => TenureStanding::Over,
             Some(lease) if lease.is_over() || env.now() >= lease.good_until() => TenureStanding::Over,
             Some(_) => TenureStanding::Held,
             None => TenureStanding::Unknown,

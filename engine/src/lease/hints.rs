@@ -12,7 +12,7 @@ use coordproto::record::hints::{HintRecord, seat_hash};
 
 use super::{Leases, LeasesInner};
 use crate::priority::Priority;
-use crate::store::listing::LIST_WITHIN;
+use crate::store::listing::LIST_TIMEOUT;
 use crate::store::replace::purge_revision;
 use crate::store::{Bucket, ExpectedRevision, ReadConsistency, Store, WriteContent};
 use crate::tasks;
@@ -39,7 +39,7 @@ impl<S: Store> Leases<S> {
         let inner = &self.inner;
         let bucket = inner.bucket_of_hints();
         let filter = inner.filter(KeyFilter::one_segment());
-        let listing = bucket.list(&filter, &ReadConsistency::Leader, inner.env.now() + LIST_WITHIN).await;
+        let listing = bucket.list(&filter, &ReadConsistency::Leader, inner.env.now() + LIST_TIMEOUT).await;
         let mut entries = listing.map_err(|unknown| unknown.during("hints", bucket.name()))?.entries;
         // If two records name a seat, the later one wins.
         entries.sort_unstable_by_key(|(_, version)| version.revision);

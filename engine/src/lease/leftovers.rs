@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::rollback::{self, RollbackResult, RollbackTarget};
 use super::{Leases, LeasesInner, Tenure};
-use crate::store::{Bucket, ROUNDS, Store};
+use crate::store::{Bucket, CONFLICTS_MAX, Store};
 
 /// The longest wait between two tries while the store does not answer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,7 +110,7 @@ impl<B: Bucket> LeasesInner<B> {
         match leftover {
             AbandonedWrite::Tenure(tenure) => self.write_released(tenure, false).await.map(drop),
             AbandonedWrite::Claim(resource, target) => {
-                for _ in 0..ROUNDS {
+                for _ in 0..CONFLICTS_MAX {
                     if rollback::release(self, resource, target).await? == RollbackResult::Settled {
                         return Ok(());
                     }

@@ -25,7 +25,7 @@ use serde::Deserialize;
 use super::{LeaseBuckets, LeaseConfig, LeasesInner};
 use crate::broadcast::Broadcast;
 use crate::jetstream::Jetstream;
-use crate::store::listing::LIST_WITHIN;
+use crate::store::listing::LIST_TIMEOUT;
 use crate::store::nats::{NatsStore, stream_of, subject_of_epochs};
 use crate::store::{
     Bucket, BucketSpec, ExpectedRevision, OpenError, PutAnswer, ReadConsistency, Store, WriteContent, bulk,
@@ -119,7 +119,7 @@ impl<B: Bucket> LeasesInner<B> {
         if epochs.stream_state(epochs.deadline()).await?.records == 0 {
             return Ok(());
         }
-        let by = self.env.now() + LIST_WITHIN;
+        let by = self.env.now() + LIST_TIMEOUT;
         let counters = epochs.list(&KeyClass::seat().filter(), &ReadConsistency::Leader, by).await?;
         let mut seats_by_node = BTreeMap::<String, Vec<Resource>>::new();
         for (key, version) in counters.entries {
@@ -141,7 +141,7 @@ impl<B: Bucket> LeasesInner<B> {
         // A member's check for lost records can account only for a purge that names a sequence.
         let through = epochs.barrier(epochs.deadline()).await?.revision;
         let stream = stream_of(epochs.name());
-        let purged = jetstream.purge(&stream, &counters, Some(through), self.env.now() + LIST_WITHIN).await;
+        let purged = jetstream.purge(&stream, &counters, Some(through), self.env.now() + LIST_TIMEOUT).await;
         purged.map_err(|unknown| unknown.during(NEEDS_RIGHT, format!("$JS.API.STREAM.PURGE.{stream}")))?;
         Ok(())
     }

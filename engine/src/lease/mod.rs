@@ -69,8 +69,8 @@ use self::base::TokenBase;
 use crate::broadcast::Broadcast;
 use crate::clocks::ClockReading;
 use crate::env::Env;
-use crate::store::listing::LIST_WITHIN;
-use crate::store::{Barrier, Bucket, BucketSpec, OpenError, ROUNDS, ReadConsistency, Store, back_off};
+use crate::store::listing::LIST_TIMEOUT;
+use crate::store::{Barrier, Bucket, BucketSpec, CONFLICTS_MAX, OpenError, ReadConsistency, Store, back_off};
 pub use base::{CHECK_LIFETIME, raise_bases};
 pub(crate) use claim::ClaimMode;
 pub use claim::{LeaseClaim, Refusal};
@@ -368,7 +368,7 @@ impl<B: Bucket> LeasesInner<B> {
         class: &KeyClass,
         consistency: &ReadConsistency,
     ) -> Result<Vec<records::ListedRecord>, Unknown> {
-        let by = self.env.now() + LIST_WITHIN;
+        let by = self.env.now() + LIST_TIMEOUT;
         let mut listed = self.list(class, consistency, by).await?;
         if listed.iter().any(|listed| listed.found.under().is_some()) {
             Box::pin(self.follow_presences(&mut listed, consistency, by)).await?;
@@ -407,5 +407,5 @@ impl<B: Bucket> LeasesInner<B> {
 
 /// The answer of an operation that met a conflict in each of its rounds.
 fn contended(op: &'static str, resource: &Resource) -> Unknown {
-    Unknown::settled(op, resource.name(), Cause::Contended { rounds: ROUNDS })
+    Unknown::settled(op, resource.name(), Cause::Contended { rounds: CONFLICTS_MAX })
 }

@@ -18,7 +18,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::records::{FoundRecord, ListedRecord};
-use super::{Leases, LeasesInner, ROUNDS, contended};
+use super::{CONFLICTS_MAX, Leases, LeasesInner, contended};
 use crate::env::Instant;
 use crate::shared_check::SharedCheck;
 use crate::store::replace::purge_revision;
@@ -158,7 +158,7 @@ impl<B: Bucket> LeasesInner<B> {
     async fn close(&self, seat: SeatBinding<'_>) -> Result<bool, Error> {
         let resource = self.resource_of(seat.under)?;
         let mut found = self.presence(&resource, seat.under).await?;
-        for _ in 0..ROUNDS {
+        for _ in 0..CONFLICTS_MAX {
             let Some(presence) = found else { return Ok(self.group.is_some()) };
             let state = presence.judge_seat(seat);
             let Some(record) = presence.record.filter(|_| state == BindingState::Expired) else {

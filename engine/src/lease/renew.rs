@@ -21,7 +21,7 @@ use serde_json::Value;
 use super::expected::ExpectedRecord;
 use super::held::{LastWrite, LeaseState, SendTime, Tenure};
 use super::operation::LeaseOperation;
-use super::{HandoverResult, Leases, LeasesInner, ROUNDS, contended};
+use super::{CONFLICTS_MAX, HandoverResult, Leases, LeasesInner, contended};
 use crate::env::{Env, Instant};
 use crate::failover;
 use crate::metrics::answers::OperationEnd;
@@ -262,7 +262,7 @@ impl<B: Bucket> LeasesInner<B> {
             return Ok(RenewAnswer::Lost);
         }
         let mut last = lease.last();
-        for _ in 0..ROUNDS {
+        for _ in 0..CONFLICTS_MAX {
             if lease.is_over()
                 || lease.presence().is_some_and(|presence| presence.state(&self.env) == LeaseState::Expired)
             {
@@ -356,7 +356,7 @@ impl<B: Bucket> LeasesInner<B> {
             return Ok(RecordAfterRelease::Released);
         }
         let mut last = lease.last();
-        for _ in 0..ROUNDS {
+        for _ in 0..CONFLICTS_MAX {
             // The bytes were freed, because the tenure has ended and a later one has replaced it.
             if last.value.is_empty() {
                 return Ok(RecordAfterRelease::Taken);
@@ -365,7 +365,7 @@ impl<B: Bucket> LeasesInner<B> {
             let resource = lease.resource();
             let base = self.base(resource).last_known();
             let stored_at = |revision| {
-                self.expect(resource, ExpectedRecord::Free(KnownVersion { revision, token: lease.epoch(), base }));
+                self.expect(resource, ExpectedRecord::Free(KnownVersion { revision, token: lease.token(), base }));
                 RecordAfterRelease::Released
             };
             let write = WriteContent::Value(released.clone());
@@ -435,7 +435,7 @@ fn claim_id_of(last: &LastWrite) -> Result<Option<String>, Error> {
 fn own_record(lease: &Tenure, found: Option<KeyVersion>) -> Result<Option<OwnRecord>, Error> {
     let Some(KeyVersion { revision, value: Some(value), .. }) = found else { return Ok(None) };
     let record = LeaseRecord::decode(&value, revision).map_err(|cause| undecodable(lease, cause))?;
-    Ok(record.is_tenure(lease.owner(), lease.epoch()).then_some(OwnRecord { revision, value, record }))
+    Ok(record.is_tenure(lease.owner(), lease.token()).then_some(OwnRecord { revision, value, record }))
 }
 
 fn with_meta(last: &LastWrite, meta: &Value) -> Result<Bytes, Error> {

@@ -49,7 +49,7 @@ use jiff::Timestamp;
 
 use self::charge_queue::{ChargeQueue, RecordChange};
 pub use self::outcome::{ChargeDecision, ChargeError, ChargeOutcome, FailsClosed, Refused, Round, ScopeUsage};
-pub use self::outliving::SETTLE_WITHIN;
+pub use self::outliving::SETTLE_TIMEOUT;
 pub(crate) use self::outliving::outliving;
 pub use self::reservations::{NoRoom, Reservation, Shortage, Terms};
 pub(crate) use self::scope_key::ProgramBudget;
@@ -271,7 +271,7 @@ impl<S: Store> Budgets<S> {
 
     /// Whether this process now counts the company's charges for other nodes too.
     #[doc(hidden)]
-    pub fn counts_for_others(&self) -> bool {
+    pub fn writes_for_others(&self) -> bool {
         let Some(queue) = self.queue.get() else { return false };
         queue.shared_writer.as_ref().is_some_and(|writer| writer.writes_for_others())
     }

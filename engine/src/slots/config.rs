@@ -30,8 +30,8 @@ use jiff::Timestamp;
 use crate::env::Elapsed;
 use crate::slots::BucketSettings;
 use crate::store::{
-    Bucket, OpenError, ROUNDS, ReadConsistency, SlotBucket, Store, WriteContent, back_off, check_value, operation,
-    write_over,
+    Bucket, CONFLICTS_MAX, OpenError, ReadConsistency, SlotBucket, Store, WriteContent, back_off, check_value,
+    operation, write_over,
 };
 
 /// How long an activation spends on deleting old bodies after it succeeded.
@@ -226,7 +226,7 @@ impl<S: Store> Activations<S> {
     ) -> Result<ActivationAnswer, Error> {
         let bucket = self.slot.bucket().await?;
         let mut seen = bucket.find(&self.pointer, bucket.deadline()).await?;
-        for _ in 0..ROUNDS {
+        for _ in 0..CONFLICTS_MAX {
             let current = match &seen {
                 Some(newest) => self.decode_pointer(&newest.version)?,
                 None => None,
@@ -259,13 +259,13 @@ impl<S: Store> Activations<S> {
                 }
             }
         }
-        Err(self.unknown(Cause::Contended { rounds: ROUNDS }).into())
+        Err(self.unknown(Cause::Contended { rounds: CONFLICTS_MAX }).into())
     }
 
     async fn read_body(&self, revision: &str) -> Result<RevisionBody, Unknown> {
         let mut missed_epoch = None;
         let bucket = self.slot.bucket().await?;
-        for round in 0..ROUNDS {
+        for round in 0..CONFLICTS_MAX {
             let current = match self.current().await? {
                 Some(current) if current.target.revision == revision => current,
                 other => return Ok(RevisionBody::NotCurrent(other.map(|current| current.target))),

@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 
 use crate::safe_default::SafeDefault;
 use crate::slots::BucketSettings;
-use crate::store::listing::LIST_WITHIN;
+use crate::store::listing::LIST_TIMEOUT;
 use crate::store::modify::{FirstRequest, ModifyStep, modify};
 use crate::store::{Bucket, OpenError, ReadConsistency, SlotBucket, Store, WriteContent, operation};
 use crate::tasks;
@@ -87,7 +87,7 @@ impl<S: Store> Cooldowns<S> {
         operation::list(&self.slot, async {
             let filter = KeyFilter::every();
             let bucket = self.slot.bucket().await?;
-            let by = bucket.env().now() + LIST_WITHIN;
+            let by = bucket.env().now() + LIST_TIMEOUT;
             let listing = bucket.list(&filter, &ReadConsistency::Leader, by).await;
             let listing = listing.map_err(|unknown| unknown.during("active", COOLDOWNS.name))?;
             let cooling = listing.entries.into_iter().filter_map(|(key, version)| {

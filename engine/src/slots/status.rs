@@ -12,7 +12,7 @@ use coordproto::slot::STATUS;
 use jiff::Timestamp;
 
 use crate::slots::BucketSettings;
-use crate::store::listing::LIST_WITHIN;
+use crate::store::listing::LIST_TIMEOUT;
 use crate::store::remove::overwrite;
 use crate::store::{Bucket, OpenError, ReadConsistency, SlotBucket, Store, operation};
 
@@ -80,7 +80,7 @@ impl<S: Store> Statuses<S> {
 
     async fn read(&self) -> Result<FleetStatuses, Unknown> {
         let bucket = self.slot.bucket().await?;
-        let by = bucket.env().now() + LIST_WITHIN;
+        let by = bucket.env().now() + LIST_TIMEOUT;
         let listing = bucket.list(&KeyFilter::every(), &ReadConsistency::Leader, by).await?;
         let mut nodes = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {

@@ -18,7 +18,7 @@ use jiff::Timestamp;
 use crate::slots::BucketSettings;
 use crate::store::create::create;
 pub use crate::store::follow::{RecordWatcher, WatchEvent};
-use crate::store::listing::{LIST_WITHIN, large};
+use crate::store::listing::{LIST_TIMEOUT, large};
 use crate::store::modify::{FirstRequest, ModifyStep, modify};
 pub use crate::store::outcome::{ChangeAnswer, CreateAnswer, Row};
 use crate::store::remove::{delete_current, delete_if, mark_removed, overwrite, remove, set};
@@ -379,7 +379,7 @@ impl<S: Store, R: KeyedRecord> Table<S, R> {
     ) -> Result<(Vec<TableEntry<R>>, Timestamp), Unknown> {
         let filter = R::filter();
         let bucket = self.slot.bucket().await?;
-        let by = bucket.env().now() + LIST_WITHIN;
+        let by = bucket.env().now() + LIST_TIMEOUT;
         let listing = bucket.list(&filter, consistency, by).await;
         let listing = listing.map_err(|unknown| unknown.during(op, format!("{} {filter}", R::SLOT.name)))?;
         let entries = listing.entries.into_iter().filter_map(|(key, version)| Self::entry(bucket, key, version));

@@ -145,7 +145,7 @@ mod tests {
         const STEP: Duration = Duration::from_millis(1);
         for (scan, keeps_up) in [(Fault::None, true), (Fault::Slow(STEP * 10), false)] {
             let b = ScriptedBucket::new().await;
-            b.inject(BucketVerb::Drain, [Fault::Delay(STEP * 10); 2]);
+            b.inject(BucketVerb::FullScan, [Fault::Delay(STEP * 10); 2]);
             if !keeps_up {
                 b.inject(BucketVerb::Put, [Fault::Delay(STEP * 10); 1000]);
             }

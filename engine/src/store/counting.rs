@@ -36,13 +36,13 @@ pub struct RequestCounts {
     /// Index reads.
     pub index: u64,
     /// Scans opened.
-    pub pass: u64,
+    pub key_scans: u64,
     /// Batched direct gets.
-    pub copy: u64,
+    pub batches: u64,
     /// Full scans.
-    pub drain: u64,
+    pub full_scans: u64,
     /// Reads of the stream's state, the clock included.
-    pub standing: u64,
+    pub stream_states: u64,
     /// Messages to other processes.
     pub asked: u64,
 }
@@ -50,7 +50,15 @@ pub struct RequestCounts {
 impl RequestCounts {
     /// All verbs together.
     pub fn total(self) -> u64 {
-        self.read + self.put + self.purge + self.index + self.pass + self.copy + self.drain + self.standing + self.asked
+        self.read
+            + self.put
+            + self.purge
+            + self.index
+            + self.key_scans
+            + self.batches
+            + self.full_scans
+            + self.stream_states
+            + self.asked
     }
 }
 
@@ -60,10 +68,10 @@ struct RequestCounters {
     put: AtomicU64,
     purge: AtomicU64,
     index: AtomicU64,
-    pass: AtomicU64,
-    copy: AtomicU64,
-    drain: AtomicU64,
-    standing: AtomicU64,
+    key_scans: AtomicU64,
+    batches: AtomicU64,
+    full_scans: AtomicU64,
+    stream_states: AtomicU64,
     asked: AtomicU64,
     /// The records and names that were read, by the first segment of their keys. A panic leaves valid counts.
     records: AssertUnwindSafe<Mutex<HashMap<String, u64>>>,
@@ -109,10 +117,10 @@ impl<S: Store> CountingStore<S> {
             put: take(&counters.put),
             purge: take(&counters.purge),
             index: take(&counters.index),
-            pass: take(&counters.pass),
-            copy: take(&counters.copy),
-            drain: take(&counters.drain),
-            standing: take(&counters.standing),
+            key_scans: take(&counters.key_scans),
+            batches: take(&counters.batches),
+            full_scans: take(&counters.full_scans),
+            stream_states: take(&counters.stream_states),
             asked: take(&counters.asked),
         }
     }
@@ -219,7 +227,7 @@ impl<B: Bucket> Bucket for CountingStore<B> {
     }
 
     async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<B::KeyScan, Unknown> {
-        self.counters.pass.fetch_add(1, Ordering::Relaxed);
+        self.counters.key_scans.fetch_add(1, Ordering::Relaxed);
         self.inner
             .scan_keys(filter, values, by)
             .await
@@ -227,12 +235,12 @@ impl<B: Bucket> Bucket for CountingStore<B> {
     }
 
     async fn scan_after(&self, after: u64, by: Instant) -> Result<B::KeyScan, Unknown> {
-        self.counters.pass.fetch_add(1, Ordering::Relaxed);
+        self.counters.key_scans.fetch_add(1, Ordering::Relaxed);
         self.inner.scan_after(after, by).await.inspect(|scan| self.counters.count_records(">", scan.to_deliver()))
     }
 
     async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
-        self.counters.copy.fetch_add(1, Ordering::Relaxed);
+        self.counters.batches.fetch_add(1, Ordering::Relaxed);
         for name in names {
             self.counters.count_records(name, 1);
         }
@@ -240,17 +248,17 @@ impl<B: Bucket> Bucket for CountingStore<B> {
     }
 
     async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
-        self.counters.drain.fetch_add(1, Ordering::Relaxed);
+        self.counters.full_scans.fetch_add(1, Ordering::Relaxed);
         self.inner.scan_all(by).await.inspect(|scan| self.counters.count_entries(&scan.entries))
     }
 
     async fn stream_state(&self, by: Instant) -> Result<StreamState, Unknown> {
-        self.counters.standing.fetch_add(1, Ordering::Relaxed);
+        self.counters.stream_states.fetch_add(1, Ordering::Relaxed);
         self.inner.stream_state(by).await
     }
 
     async fn term(&self, by: Instant) -> Result<TermState, Unknown> {
-        self.counters.standing.fetch_add(1, Ordering::Relaxed);
+        self.counters.stream_states.fetch_add(1, Ordering::Relaxed);
         self.inner.term(by).await
     }
 
@@ -259,12 +267,12 @@ impl<B: Bucket> Bucket for CountingStore<B> {
     }
 
     async fn head(&self, by: Instant) -> Result<Option<StreamHead>, Unknown> {
-        self.counters.standing.fetch_add(1, Ordering::Relaxed);
+        self.counters.stream_states.fetch_add(1, Ordering::Relaxed);
         self.inner.head(by).await
     }
 
     async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
-        self.counters.copy.fetch_add(1, Ordering::Relaxed);
+        self.counters.batches.fetch_add(1, Ordering::Relaxed);
         self.inner.tail(filter, after, most, by).await.inspect(|tail| self.counters.count_entries(&tail.entries))
     }
 
@@ -277,7 +285,7 @@ impl<B: Bucket> Bucket for CountingStore<B> {
     }
 
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
-        self.counters.copy.fetch_add(1, Ordering::Relaxed);
+        self.counters.batches.fetch_add(1, Ordering::Relaxed);
         self.inner.page_after(after, most, by).await.inspect(|tail| self.counters.count_entries(&tail.entries))
     }
 

@@ -82,9 +82,9 @@ pub enum BucketVerb {
     Purge,
     Index,
     KeyScan,
-    Copy,
+    ReadBatch,
     /// A full scan, or a tail with its filter.
-    Drain,
+    FullScan,
     /// The stream's state, or its head.
     StreamState,
     /// A message to another process.
@@ -486,7 +486,7 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
 
     async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
         let about = names.join(" ");
-        let fault = self.fault(BucketVerb::Copy, &about).await;
+        let fault = self.fault(BucketVerb::ReadBatch, &about).await;
         let batch = self.transmit(fault, "copy", &about, self.inner.read_batch(names, by)).await?;
         let mut first = self.script.first_batches.lock();
         let first = first.entry(self.resource(&about)).or_insert_with(|| batch.clone());
@@ -502,7 +502,7 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
     }
 
     async fn scan_all(&self, by: Instant) -> Result<FullScan, Unknown> {
-        let fault = self.fault(BucketVerb::Drain, "").await;
+        let fault = self.fault(BucketVerb::FullScan, "").await;
         match fault {
             Fault::Silent(_) => {
                 self.script.env.sleep_until(by).await;
@@ -550,13 +550,13 @@ impl<B: Bucket> Bucket for FaultyStore<B> {
     }
 
     async fn tail(&self, filter: &KeyFilter, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
-        let fault = self.fault(BucketVerb::Drain, filter.as_str()).await;
+        let fault = self.fault(BucketVerb::FullScan, filter.as_str()).await;
         let tail = self.transmit(fault, "tail", filter.as_str(), self.inner.tail(filter, after, most, by)).await?;
         Ok(tail_with_fault(tail, fault))
     }
 
     async fn page_after(&self, after: u64, most: usize, by: Instant) -> Result<StreamTail, Unknown> {
-        let fault = self.fault(BucketVerb::Drain, ">").await;
+        let fault = self.fault(BucketVerb::FullScan, ">").await;
         let tail = self.transmit(fault, "tail", ">", self.inner.page_after(after, most, by)).await?;
         Ok(tail_with_fault(tail, fault))
     }

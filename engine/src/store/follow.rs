@@ -16,7 +16,7 @@ use coordproto::key::{Key, KeyFilter};
 use coordproto::listing::KeyVersion;
 use jiff::Timestamp;
 
-use super::listing::LIST_WITHIN;
+use super::listing::LIST_TIMEOUT;
 use super::watch::{WatchChanges, watch_by_quorum};
 use super::{Bucket, BucketWatch, SlotBucket, sealing};
 use crate::backoff::Backoff;
@@ -179,7 +179,7 @@ fn open<B: Bucket>(slot: &SlotBucket<B>, filter: &KeyFilter, by_quorum: bool, at
     Box::pin(async move {
         slot.env().sleep_until(at).await;
         let bucket = slot.bucket().await?;
-        let by = bucket.env().now() + LIST_WITHIN;
+        let by = bucket.env().now() + LIST_TIMEOUT;
         if by_quorum { watch_by_quorum(bucket, &filter, by).await } else { bucket.watch(&filter, by).await }
     })
 }

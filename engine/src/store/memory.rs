@@ -15,7 +15,7 @@ use bytes::Bytes;
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::jetstream::ages::BucketAges;
 use coordproto::key::{Key, KeyFilter};
-use coordproto::listing::{FullScan, KeyIndex, StreamHead, StreamOrigin, StreamState, StreamTail, goes_on};
+use coordproto::listing::{FullScan, KeyIndex, StreamHead, StreamOrigin, StreamState, StreamTail, check_progress};
 use coordproto::record::token_base::{LeaderTerm, TermState};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use jiff::{SignedDuration, Timestamp};
@@ -288,7 +288,7 @@ impl Bucket for MemoryBucket {
                 Ok((key, version)) => {
                     last = version.revision;
                     entries.push((key, version));
-                    goes_on(entries.len() as u64, counted)
+                    check_progress(entries.len() as u64, counted)
                         .map_err(|cause| Unknown::settled("drain", &*self.name, cause))?;
                 }
                 Err(after) => return Ok(FullScan { entries, others: 0, last, after }),

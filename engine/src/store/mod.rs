@@ -66,7 +66,7 @@ use crate::failover;
 use crate::jetstream::Jetstream;
 pub use crate::jetstream::{IncomingRequest, ScanValues};
 pub use listing::full_scan::FullScanPolicy;
-pub(crate) use modify::ROUNDS;
+pub(crate) use modify::CONFLICTS_MAX;
 pub use notes::BucketNotes;
 pub use opening::{BucketSpec, NAME_BYTES_MAX, OpenError};
 pub(crate) use settle::{back_off, write_once, write_over};

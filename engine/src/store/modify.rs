@@ -17,7 +17,7 @@ use crate::env::Instant;
 
 /// The most conflicts of one operation. A conflict counts only if the leader compared revisions. Refusals while another write
 /// is in process are limited by the deadline instead.
-pub(crate) const ROUNDS: u32 = 16;
+pub(crate) const CONFLICTS_MAX: u32 = 16;
 
 /// How a change begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,7 +123,7 @@ pub(crate) async fn change<B: Bucket, T>(
     };
     let mut rounds = 0;
     let mut conflicts = 0;
-    while rounds < ROUNDS || retry_until.is_some() {
+    while rounds < CONFLICTS_MAX || retry_until.is_some() {
         let current = found.as_ref().map(|last| &last.version);
         let (write, answer) = match decide(current).map_err(unknown)? {
             ModifyStep::Put(write, answer) => (write, answer),
@@ -154,7 +154,7 @@ pub(crate) async fn change<B: Bucket, T>(
             }
         }
     }
-    Err(unknown(Cause::Contended { rounds: ROUNDS }))
+    Err(unknown(Cause::Contended { rounds: CONFLICTS_MAX }))
 }
 
 /// Reads again while there is no leader or no connection, until `by`.

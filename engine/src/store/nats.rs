@@ -39,7 +39,7 @@ use tokio::sync::Semaphore;
 use self::index::{IndexPage, IndexPages};
 use self::loss::LossWatch;
 pub use self::refusal::SettingNames;
-pub use self::scan::NatsPass;
+pub use self::scan::NatsScan;
 pub use self::size::BucketSize;
 use super::listing::key_scan::CONSUMER_DELETE_TIMEOUT;
 use super::{
@@ -296,7 +296,7 @@ impl NatsBucket {
 }
 
 impl Bucket for NatsBucket {
-    type KeyScan = NatsPass;
+    type KeyScan = NatsScan;
 
     fn name(&self) -> &str {
         &self.name
@@ -428,16 +428,16 @@ impl Bucket for NatsBucket {
         self.read_index(filter, IndexPages::Many, by).await
     }
 
-    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<NatsPass, Unknown> {
-        let scan = self.jetstream.pass(&self.stream, &self.subject(filter.as_str()), values, by).await;
+    async fn scan_keys(&self, filter: &KeyFilter, values: ScanValues, by: Instant) -> Result<NatsScan, Unknown> {
+        let scan = self.jetstream.scan_keys(&self.stream, &self.subject(filter.as_str()), values, by).await;
         let scan = scan.map_err(|unknown| self.name_loss(unknown))?;
-        Ok(NatsPass { bucket: self.clone(), scan })
+        Ok(NatsScan { bucket: self.clone(), scan })
     }
 
-    async fn scan_after(&self, after: u64, by: Instant) -> Result<NatsPass, Unknown> {
+    async fn scan_after(&self, after: u64, by: Instant) -> Result<NatsScan, Unknown> {
         let scan = self.jetstream.scan_after(&self.stream, after, self.counting_time(), by).await;
         let scan = scan.map_err(|unknown| self.name_loss(unknown))?;
-        Ok(NatsPass { bucket: self.clone(), scan })
+        Ok(NatsScan { bucket: self.clone(), scan })
     }
 
     async fn read_batch(&self, names: &[&str], by: Instant) -> Result<BatchRead, Unknown> {
@@ -463,7 +463,7 @@ impl Bucket for NatsBucket {
             None => others += 1,
         };
         // With a bare wildcard, the server skips the matching of subjects.
-        let scan = self.jetstream.drain(&self.stream, ">", by, take).await?;
+        let scan = self.jetstream.scan_all(&self.stream, ">", by, take).await?;
         let last = scan.last();
         let consumer_deleted = scan.end(self.env().now() + CONSUMER_DELETE_TIMEOUT).unwrap_or_else(|unknown| {
             // The delivered records stay valid, and the broker removes the consumer by itself.

@@ -144,7 +144,7 @@ async fn markers_are_told_from_records_here_and_in_a_pass_without_values() {
     let found = snapshot(&js, &["a.*"]).await;
     let told: Vec<_> = found.records.iter().map(|r| (r.subject.to_string(), r.marker)).collect();
     assert_eq!(told, want);
-    let mut pass = js.pass(STREAM, "$KV.t.a.*", ScanValues::Without, js.deadline()).await.unwrap();
+    let mut pass = js.scan_keys(STREAM, "$KV.t.a.*", ScanValues::Without, js.deadline()).await.unwrap();
     for record in found.records {
         let delivered = pass.next(js.deadline()).await.unwrap().record;
         assert_eq!(delivered, StreamRecord { value: Bytes::new(), ..record });

@@ -131,7 +131,7 @@ async fn maintenance_of_thousands_of_channels_is_complete_when_pages_are_stale_o
     for fault in [Fault::Stale, Fault::DropRequest] {
         let env = Env::seeded(1);
         let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call| {
-            if call.verb == BucketVerb::Drain { fault } else { Fault::None }
+            if call.verb == BucketVerb::FullScan { fault } else { Fault::None }
         });
         let fleet = Coordination::open(env.clone(), &store, options()).await.unwrap();
         let (channels, raw) = (fleet.channels(), bucket(&fleet, "channels"));
@@ -152,7 +152,7 @@ async fn maintenance_of_thousands_of_channels_is_complete_when_pages_are_stale_o
 async fn purge_of_a_large_bucket_waits_for_a_stale_replica() {
     let env = Env::seeded(1);
     let stale = |call: &engine::store::faulty::BucketCall<'_>| {
-        if call.verb == BucketVerb::Drain { Fault::Stale } else { Fault::None }
+        if call.verb == BucketVerb::FullScan { Fault::Stale } else { Fault::None }
     };
     let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), stale);
     let fleet = Coordination::open(env.clone(), &store, options()).await.unwrap();

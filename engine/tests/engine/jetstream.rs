@@ -214,7 +214,7 @@ async fn a_pass_delivers_every_record_and_then_every_change() {
         put(&js, "a.000", PublishOptions { tombstone: Some(MarkerKind::Delete), ..PublishOptions::at(1) }, "").await,
     );
     stored(put(&js, "b.other", PublishOptions::at(0), "v").await);
-    let mut pass = js.pass(STREAM, "$KV.t.a.>", ScanValues::With, js.deadline()).await.unwrap();
+    let mut pass = js.scan_keys(STREAM, "$KV.t.a.>", ScanValues::With, js.deadline()).await.unwrap();
     assert_eq!(pass.to_deliver(), 300);
     let mut seen = Vec::new();
     loop {
@@ -248,7 +248,7 @@ async fn consumers(js: &Jetstream) -> u64 {
 async fn a_pass_that_is_dropped_leaves_no_consumer_behind() {
     let server = server().await;
     let js = bucket(&server).await;
-    drop(js.pass(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap());
+    drop(js.scan_keys(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap());
     until(&js, async || consumers(&js).await == 0).await;
 }
 
@@ -262,7 +262,7 @@ async fn a_pass_that_took_several_consumers_leaves_one() {
     server.freeze().await;
     let opening = {
         let js = js.clone();
-        tasks::spawn(async move { js.pass(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap() })
+        tasks::spawn(async move { js.scan_keys(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap() })
     };
     until(&js, async || js.stats().of(RequestKind::ConsumerCreate) >= 2 && js.stats().resends >= 2).await;
     server.thaw();
@@ -280,7 +280,7 @@ async fn a_pass_that_took_several_consumers_leaves_one() {
 async fn a_lost_connection_ends_what_is_under_way_and_comes_back() {
     let server = server().await;
     let js = bucket(&server).await;
-    let mut pass = js.pass(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap();
+    let mut pass = js.scan_keys(STREAM, "$KV.t.>", ScanValues::With, js.deadline()).await.unwrap();
     let mut link = js.link();
     // A frozen server answers nothing, so all requests are pending when it dies.
     server.freeze().await;

@@ -291,7 +291,7 @@ async fn lease_whose_record_was_removed_since_its_renewal_is_lost_by_its_release
     let removed = async |name: &str| {
         let lease = node.wait_for(name, TTL).await.unwrap();
         let _stored =
-            duties.put(lease.handle().resource().key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
+            duties.put(lease.tenure().resource().key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
         assert!(lease.is_held());
         lease
     };

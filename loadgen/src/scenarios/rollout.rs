@@ -36,7 +36,7 @@ use crate::nodes::in_process;
 use crate::support::duration::{self, count};
 
 /// How long a node may take for the newest revision after the last activation: a jittered interval, and an apply.
-const SETTLE_WITHIN: Duration = Duration::from_secs(30);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const EXAMPLES: &str = "\
 Examples:
@@ -200,7 +200,7 @@ impl Rollout {
         run.over().await;
         run.drain(following).await;
         // An activation without an answer may have moved the pointer as well.
-        let by = run.env.now() + SETTLE_WITHIN;
+        let by = run.env.now() + SETTLE_TIMEOUT;
         let newest = nodes.iter().filter_map(|node| node.control.target()).map(|target| target.epoch).max();
         for Node { control, applies, .. } in nodes {
             let is_newest = |applies: &Applies| applies.last().map(|(epoch, _)| *epoch) == newest;

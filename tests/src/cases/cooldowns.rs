@@ -175,7 +175,7 @@ pub async fn the_past_shortens_no_cooldown<S: Store>(t: Fixture<S>) {
     let left = behind.clone();
     let store = FaultyStore::new(t.store.clone(), t.env.clone(), move |call| {
         let take = |n: usize| n.checked_sub(1);
-        let stale = matches!(call.verb, BucketVerb::Read | BucketVerb::Copy)
+        let stale = matches!(call.verb, BucketVerb::Read | BucketVerb::ReadBatch)
             && left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok();
         if stale { Fault::Stale } else { Fault::None }
     });

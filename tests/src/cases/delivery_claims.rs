@@ -7,6 +7,7 @@ use std::time::Duration;
 use coordproto::answer::Landing;
 use coordproto::record::claim;
 use coordproto::slot::CLAIMS;
+use crewlet_state::slots::newest_bodies::NewestBodies;
 use engine::safe_default::OrSafeDefault;
 use engine::slots::deliveries::{DeliveryAttempt, DeliveryClaim, DeliveryClaims};
 use engine::store::counting::{CountingStore, RequestCounts};
@@ -15,6 +16,7 @@ use engine::store::{Bucket, BucketSpec, Store};
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, StreamExt};
 use jiff::{SignedDuration, Timestamp};
+use nodeproto::record::newest_body::Arrival;
 
 use crate::Fixture;
 use crate::bench::{assert_refused, assert_unknown, bucket, counted, failing, failing_at, stored};
@@ -270,4 +272,16 @@ pub async fn the_past_frees_no_delivery<S: Store>(t: Fixture<S>) {
         assert!(stands.value.is_some(), "{reads}");
     }
     assert!(c.release(&two).await.unwrap());
+}
+
+/// The newest body of a source is shared by all nodes, and belongs to that source alone.
+pub async fn body_without_an_id_is_a_retry_only_of_the_newest<S: Store>(t: Fixture<S>) {
+    let open = async || NewestBodies::open(&t.store, &t.settings()).await.expect("the bucket opens");
+    let (first_node, second_node) = (open().await, open().await);
+    let arrival = |body: &str, position| [Arrival::new(body.to_owned(), position, Timestamp::UNIX_EPOCH)];
+    assert_eq!(first_node.claim_bodies("shop", &arrival("a", 1), MINUTE).await, Ok(vec![true]));
+    assert_eq!(second_node.claim_bodies("shop", &arrival("a", 2), MINUTE).await, Ok(vec![false]));
+    assert_eq!(second_node.claim_bodies("other", &arrival("a", 3), MINUTE).await, Ok(vec![true]));
+    assert_eq!(second_node.claim_bodies("shop", &arrival("b", 4), MINUTE).await, Ok(vec![true]));
+    assert_eq!(first_node.claim_bodies("shop", &arrival("a", 5), MINUTE).await, Ok(vec![true]));
 }

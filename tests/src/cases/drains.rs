@@ -38,7 +38,7 @@ async fn by_a_drain<S: Store>(t: &Fixture<S>, certified: &ReadConsistency, want:
         let calls = counting.take();
         assert!(listing.entries.windows(2).all(|two| two[0].0 < two[1].0), "in order, each once");
         assert_eq!(revisions(&listing), *want, "{certified:?} {calls:?}");
-        if calls.drain > 0 && calls.index == 0 {
+        if calls.full_scans > 0 && calls.index == 0 {
             return calls;
         }
     }
@@ -94,7 +94,7 @@ pub async fn what_is_small_or_one_of_many_is_not_drained<S: Store>(t: Fixture<S>
         let b = bucket_through(&t, &counting, None).await;
         for _ in 0..3 {
             assert_eq!(seats(&b, &ReadConsistency::Leader).await.unwrap().entries.len(), seats_of);
-            assert_eq!(counting.take().drain, 0, "{seats_of}");
+            assert_eq!(counting.take().full_scans, 0, "{seats_of}");
         }
     }
 }
@@ -137,7 +137,7 @@ pub async fn a_large_class_under_rewrites_is_never_short<S: Store>(t: Fixture<S>
             Err(unknown) => panic!("nothing is failing: {unknown}"),
         };
         let calls = counting.take();
-        drained += u64::from(calls.drain > 0 && calls.index == 0);
+        drained += u64::from(calls.full_scans > 0 && calls.index == 0);
         let want: Vec<Key> = all.iter().map(|name| key(name)).collect();
         assert!(listing.entries.iter().map(|(key, _)| key).eq(&want), "{round}: {} of {LARGE}", listing.entries.len());
         if certified != ReadConsistency::Leader {
@@ -162,7 +162,7 @@ pub async fn a_drain_that_proves_nothing_is_followed_by_what_does<S: Store>(t: F
     for (n, fault) in faults.into_iter().enumerate() {
         let counted = drains.clone();
         faulty.choose(move |call| match call.verb {
-            BucketVerb::Drain if call.about.is_empty() => {
+            BucketVerb::FullScan if call.about.is_empty() => {
                 counted.fetch_add(1, Ordering::SeqCst);
                 fault
             }
@@ -192,11 +192,11 @@ pub async fn first_listing_of_a_large_class_needs_no_index<S: Store>(t: Fixture<
     let counting = CountingStore::new(t.store.clone());
     let (early, all) = (bucket_through(&t, &counting, None).await, seat_names(LARGE));
     let want = all.iter().map(|name| key(name)).zip(fill(&early, &all).await).collect();
-    let counted = RequestCounts { copy: 1, drain: 1, ..RequestCounts::default() };
-    costs(&t, by_a_drain(&t, &ReadConsistency::Leader, &want).await, RequestCounts { standing: 1, ..counted });
+    let counted = RequestCounts { batches: 1, full_scans: 1, ..RequestCounts::default() };
+    costs(&t, by_a_drain(&t, &ReadConsistency::Leader, &want).await, RequestCounts { stream_states: 1, ..counted });
     let quorum = ReadConsistency::Quorum(barrier(&early).await);
     // With several replicas, a mirror's proof follows the scan.
-    let counted = RequestCounts { standing: u64::from(early.replicas() > 1), ..counted };
+    let counted = RequestCounts { stream_states: u64::from(early.replicas() > 1), ..counted };
     costs(&t, by_a_drain(&t, &quorum, &want).await, counted);
     counting.take();
     assert_eq!(revisions(&seats(&early, &quorum).await.unwrap()), want);
@@ -210,12 +210,16 @@ pub async fn write_during_a_full_scan_is_read_afterwards<S: Store>(t: Fixture<S>
     let counting = CountingStore::new(t.store.clone());
     let faulty = FaultyStore::new(counting.clone(), t.env.clone(), |call| match call.verb {
         // The scan ends before the newest record.
-        BucketVerb::Drain if call.about.is_empty() => Fault::Stale,
+        BucketVerb::FullScan if call.about.is_empty() => Fault::Stale,
         _ => Fault::None,
     });
     let b = bucket_through(&t, &faulty, None).await;
     assert_eq!(revisions(&seats(&b, &ReadConsistency::Leader).await.unwrap()), want);
-    costs(&t, counting.take(), RequestCounts { copy: 2, drain: 1, standing: 2, ..RequestCounts::default() });
+    costs(
+        &t,
+        counting.take(),
+        RequestCounts { batches: 2, full_scans: 1, stream_states: 2, ..RequestCounts::default() },
+    );
 }
 
 /// Handles to one bucket share what they know. Many concurrent listings are all complete.

@@ -59,7 +59,7 @@ impl<S: Store> Node<S> {
         let claim = self.leases.claim(&terms(&self.leases, seat.resource().name(), "n2:1")).await;
         let LeaseClaim::Held(next) = claim.unwrap() else { return false };
         assert_eq!(seat.state(&t.env), LeaseState::Expired, "two holders");
-        assert!(next.epoch() > seat.epoch());
+        assert!(next.token() > seat.token());
         true
     }
 
@@ -214,7 +214,7 @@ fn keeper<S: Store>(t: &Fixture<S>, node: &Node<S>) -> LeaseKeeper<FaultyStore<S
 pub async fn seat_whose_own_writes_fail_stops_before_its_record_ends<S: Store>(t: Fixture<S>) {
     let (node, rival) = (Node::open(&t, SHORT).await, Node::open(&t, SHORT).await);
     let presence = keeper(&t, &node).keep(node.announce(SHORT).await, SHORT);
-    let (began, seat) = (t.env.now(), node.bind(presence.handle(), "seat:a").await);
+    let (began, seat) = (t.env.now(), node.bind(presence.tenure(), "seat:a").await);
     node.fail(BucketVerb::Put, "seat.", Fault::DropRequest);
     let _kept = keeper(&t, &node).keep(seat.clone(), SHORT);
     eventually(&t.env, "the seat moves", || async { rival.takes(&t, &seat).await.then_some(()) }).await;
@@ -232,7 +232,7 @@ pub async fn seats_of_a_lost_presence_stay_lost_under_the_next<S: Store>(t: Fixt
     let second = node.announce(LONG).await;
     assert_eq!(node.leases.renew(&b).await.unwrap(), RenewAnswer::Lost);
     let again = node.bind(&second, "seat:b").await;
-    assert!(again.epoch() > b.epoch() && !rival.takes(&t, &again).await);
+    assert!(again.token() > b.token() && !rival.takes(&t, &again).await);
 }
 
 /// An unbound seat would be left to its TTL after three tries.
@@ -277,7 +277,7 @@ pub async fn burst_for_the_seats_of_a_dead_node_reads_them_in_one_batch<S: Store
     let answers = rival.claim_all(&requests).await;
     assert!(matches!(answers[0], Ok(LeaseClaim::Refused(_))), "{:?}", answers[0]);
     assert!(answers[1..].iter().all(|answer| matches!(answer, Ok(LeaseClaim::Held(_)))), "{answers:?}");
-    t.costs(seat_calls.take(), RequestCounts { copy: 1, put: 21, read: 1, ..RequestCounts::default() });
+    t.costs(seat_calls.take(), RequestCounts { batches: 1, put: 21, read: 1, ..RequestCounts::default() });
     let made = presence_calls.take();
     assert!(!t.counts || made.put == 1 && made.read <= 2, "{made:?}");
 }

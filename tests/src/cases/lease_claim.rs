@@ -24,7 +24,7 @@ pub async fn fresh_resource_is_granted_and_reads_as_held<S: Store>(t: Fixture<S>
     for name in ["seat:a", "node:n1", "worker:scheduler", "move:7"] {
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
         let view = leases.get(&resource(name)).await.unwrap().expect("held");
-        assert_eq!((view.owner.as_str(), view.epoch), ("n1:1", lease.epoch()), "{name}");
+        assert_eq!((view.owner.as_str(), view.epoch), ("n1:1", lease.token()), "{name}");
     }
 }
 
@@ -44,7 +44,7 @@ pub async fn a_peer_is_refused_and_told_by_whom<S: Store>(t: Fixture<S>) {
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
         let before = leases.get(&resource(name)).await.unwrap();
         let refusal = refused(&leases, &terms(&leases, name, "n2:1")).await;
-        assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.epoch()) });
+        assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.token()) });
         assert_eq!(leases.get(&resource(name)).await.unwrap(), before, "a refused claim changes no field");
     }
 }
@@ -59,7 +59,7 @@ pub async fn the_holders_own_claim_again_keeps_its_epoch<S: Store>(t: Fixture<S>
         t.env.sleep(Duration::from_millis(2)).await;
         let again = held(&leases, &terms(&leases, name, "n1:1")).await;
         let after = leases.get(&resource(name)).await.unwrap().expect("held");
-        assert_eq!((again.epoch(), after.epoch), (first.epoch(), first.epoch()));
+        assert_eq!((again.token(), after.epoch), (first.token(), first.token()));
         assert_eq!(after.acquired_at, before.acquired_at);
         assert!(after.acquired_at.is_some());
         assert!(after.deadline > before.deadline);
@@ -76,8 +76,8 @@ pub async fn released_resource_is_granted_with_a_higher_token<S: Store>(t: Fixtu
         let mut last_token = 0;
         for owner in ["n1:1", "n2:1", "n2:1", "n1:1"] {
             let lease = held(&leases, &terms(&leases, name, owner)).await;
-            assert!(lease.epoch() > last_token, "{name}");
-            last_token = lease.epoch();
+            assert!(lease.token() > last_token, "{name}");
+            last_token = lease.token();
             assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
             assert_eq!(leases.get(&resource(name)).await.unwrap(), None);
         }
@@ -95,7 +95,7 @@ pub async fn lapsed_resource_is_granted_with_a_higher_token<S: Store>(t: Fixture
             leases.get(&resource(name)).await.unwrap().is_none().then_some(())
         })
         .await;
-        assert!(held(&leases, &terms(next)).await.epoch() > first.epoch(), "{name}");
+        assert!(held(&leases, &terms(next)).await.token() > first.token(), "{name}");
     }
 }
 
@@ -148,7 +148,7 @@ pub async fn a_short_lease_ends_at_its_own_deadline<S: Store>(t: Fixture<S>) {
         assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost, "{name}: a lapsed lease is not renewed");
         assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
         let next = held(&leases, &LeaseRequest::new(resource(name), "n2:1", ttl)).await;
-        assert!(next.epoch() > lease.epoch(), "{name}");
+        assert!(next.token() > lease.token(), "{name}");
     }
 }
 
@@ -330,7 +330,7 @@ pub async fn thirty_two_claims_at_once_have_one_winner<S: Store>(t: Fixture<S>) 
         let epochs: Vec<u64> = answers
             .iter()
             .filter_map(|claim| match claim {
-                LeaseClaim::Held(lease) => Some(lease.epoch()),
+                LeaseClaim::Held(lease) => Some(lease.token()),
                 LeaseClaim::Refused(_) => None,
             })
             .collect();
@@ -345,7 +345,7 @@ pub async fn sixteen_claims_of_one_owner_share_one_epoch<S: Store>(t: Fixture<S>
     for name in ["seat:a", "worker:a"] {
         let claims = (0..16).map(|_| {
             let (leases, ask) = (leases.clone(), terms(&leases, name, "n1:1"));
-            tasks::spawn(async move { held(&leases, &ask).await.epoch() })
+            tasks::spawn(async move { held(&leases, &ask).await.token() })
         });
         let epochs: HashSet<u64> = join_all(claims.map(tasks::Task::join)).await.into_iter().collect();
         assert_eq!(epochs.len(), 1, "{name}: {epochs:?}");
@@ -368,7 +368,7 @@ pub async fn no_epoch_is_given_to_two_owners<S: Store>(t: Fixture<S>) {
                     match leases.claim(&ask).await.expect("a definite answer") {
                         LeaseClaim::Refused(_) => env.sleep(env.jitter(Duration::from_millis(4))).await,
                         LeaseClaim::Held(lease) => {
-                            given.lock().push(lease.epoch());
+                            given.lock().push(lease.token());
                             assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
                             tenures += 1;
                         }

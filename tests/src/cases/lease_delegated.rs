@@ -84,13 +84,13 @@ pub async fn bar_stops_a_library_holder_and_keeps_its_deadline<S: Store>(t: Fixt
     operator.names(&class("node")).await.unwrap();
     store.take();
     for put in [1, 0] {
-        assert!(operator.delegated().bar(&name, lease.epoch()).await.unwrap().is_ok());
-        t.costs(store.take(), RequestCounts { read: 1, standing: 1, put, ..RequestCounts::default() });
+        assert!(operator.delegated().bar(&name, lease.token()).await.unwrap().is_ok());
+        t.costs(store.take(), RequestCounts { read: 1, stream_states: 1, put, ..RequestCounts::default() });
     }
     assert!(matches!(holder.claim(&terms).await, Ok(LeaseClaim::Refused(_))));
     assert_eq!(holder.renew(&lease).await, Ok(RenewAnswer::Lost));
     assert_eq!(
-        told(holder.delegated().renew(&name, lease.epoch(), |_, _| true).await),
+        told(holder.delegated().renew(&name, lease.token(), |_, _| true).await),
         Err(Some("ann (barred)".to_owned()))
     );
     assert!(holder.get(&name).await.unwrap().unwrap().deadline >= before.deadline);

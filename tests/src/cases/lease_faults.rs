@@ -126,7 +126,7 @@ pub async fn a_claim_without_an_answer_gives_the_resource_back<S: Store>(t: Fixt
                 })
                 .await;
                 let view = direct.get(&resource(&name)).await.unwrap().expect("held");
-                assert_eq!((view.owner.as_str(), view.epoch), ("peer:1", lease.epoch()), "{name}");
+                assert_eq!((view.owner.as_str(), view.epoch), ("peer:1", lease.token()), "{name}");
                 assert_eq!(direct.renew(&lease).await.unwrap(), RenewAnswer::Extended, "{name}");
             }
         }
@@ -180,7 +180,7 @@ pub async fn a_stale_read_loses_no_lease<S: Store>(t: Fixture<S>) {
     leases.get(&resource(name)).await.unwrap();
     // Another handle renews the same lease. This handle's revision is outdated, so its renewal must read the record.
     let twin = held(&direct, &terms(&direct, name, "n1:1")).await;
-    assert_eq!((twin.epoch(), direct.renew(&twin).await.unwrap()), (lease.epoch(), RenewAnswer::Extended));
+    assert_eq!((twin.token(), direct.renew(&twin).await.unwrap()), (lease.token(), RenewAnswer::Extended));
     leases.get(&resource(name)).await.unwrap();
     for fault in [Fault::Stale, Fault::Before] {
         faulty.choose(move |call| if call.verb == BucketVerb::Read { fault } else { Fault::None });
@@ -203,7 +203,7 @@ pub async fn a_listing_from_the_past_leaves_nobody_out<S: Store>(t: Fixture<S>) 
         let listed = leases.list(&class(resource(name).class()), &ReadConsistency::Leader).await.unwrap();
         let listed: Vec<_> =
             listed.iter().map(|view| (view.resource.name(), view.owner.as_str(), view.epoch)).collect();
-        assert_eq!(listed, [(name, "n2:1", holder.epoch())]);
+        assert_eq!(listed, [(name, "n2:1", holder.token())]);
         faulty.choose(|_| Fault::None);
     }
 }
@@ -261,18 +261,18 @@ pub async fn no_fault_breaks_the_fence<S: Store>(t: Fixture<S>) {
                     for _ in 0..40 {
                         match faulty.claim(&ask).await {
                             Ok(LeaseClaim::Held(lease)) => {
-                                let before = given.lock().insert(lease.epoch(), ask.owner.to_string());
+                                let before = given.lock().insert(lease.token(), ask.owner.to_string());
                                 assert!(
                                     before.is_none_or(|owner| *owner == *ask.owner),
                                     "epoch {} given twice",
-                                    lease.epoch()
+                                    lease.token()
                                 );
                                 if let Ok(answer) = faulty.renew(&lease).await {
                                     // Only a rollback by the same owner may end the lease. Others cannot claim what is held.
                                     if answer == RenewAnswer::Lost {
                                         let stands = leases.get(&resource(&name)).await.unwrap();
                                         assert!(stands.is_none_or(
-                                            |v| (v.owner, v.epoch) != (ask.owner.to_string(), lease.epoch())
+                                            |v| (v.owner, v.epoch) != (ask.owner.to_string(), lease.token())
                                         ));
                                     }
                                 }
@@ -484,7 +484,7 @@ pub async fn short_seat_is_judged_by_its_own_streams_clock<S: Store>(t: Fixture<
         BucketVerb::Index if call.bucket.ends_with("_epochs") => Fault::ClockAhead(Duration::from_secs(3600)),
         _ => Fault::None,
     });
-    assert_eq!(refused(&leases, &ask("n2:1")).await, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.epoch()) });
+    assert_eq!(refused(&leases, &ask("n2:1")).await, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.token()) });
 }
 
 /// A new leader stores the release, a peer claims the seat, and only then does the old leader refuse the release.
@@ -502,5 +502,5 @@ pub async fn release_refused_after_a_peer_claimed_is_a_release<S: Store>(t: Fixt
         _ => Fault::None,
     });
     assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::Released);
-    assert!(granted.lock().take().expect("the peer was granted").epoch() > lease.epoch());
+    assert!(granted.lock().take().expect("the peer was granted").token() > lease.token());
 }

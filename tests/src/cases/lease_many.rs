@@ -77,21 +77,21 @@ pub async fn many_released_seats_are_read_together<S: Store>(t: Fixture<S>) {
     let leases = t.leases_on(&store, t.config()).await;
     let all = requests(&leases, 41, "n1:1");
     let (released, fresh) = all.split_at(before.len());
-    for (burst, copy) in fresh.chunks(5).zip([1, 0]) {
+    for (burst, batches) in fresh.chunks(5).zip([1, 0]) {
         for answer in leases.claim_all(burst).await {
             granted(answer);
         }
-        t.costs(calls.take(), RequestCounts { copy, put: 5, ..RequestCounts::default() });
+        t.costs(calls.take(), RequestCounts { batches, put: 5, ..RequestCounts::default() });
     }
     held(&leases, &released[0]).await;
     calls.take();
     for (answer, former) in leases.claim_all(&released[1..]).await.into_iter().zip(&before[1..]) {
-        assert!(granted(answer).epoch() > former.epoch());
+        assert!(granted(answer).token() > former.token());
     }
     let made = calls.take();
     // A stale replica shows a seat as held, and its claim then reads it.
     let read = if t.lags() { made.read } else { 0 };
-    t.costs(made, RequestCounts { copy: 1, put: 30, read, ..RequestCounts::default() });
+    t.costs(made, RequestCounts { batches: 1, put: 30, read, ..RequestCounts::default() });
 }
 
 /// An outage costs a large call the time of one burst.

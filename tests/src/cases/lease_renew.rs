@@ -51,7 +51,7 @@ pub async fn a_renewed_lease_outlives_its_ttl<S: Store>(t: Fixture<S>) {
             }
             let in_time = t.env.now() < lease.good_until();
             let held = leases.get(&resource(name)).await.unwrap();
-            assert!(held.as_ref().is_none_or(|held| held.epoch == lease.epoch()), "{name}: {held:?}");
+            assert!(held.as_ref().is_none_or(|held| held.epoch == lease.token()), "{name}: {held:?}");
             (in_time && held.is_some()).then_some(())
         })
         .await;
@@ -100,7 +100,7 @@ pub async fn a_former_holder_touches_nothing<S: Store>(t: Fixture<S>) {
         assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
         assert_eq!(leases.get(&resource(name)).await.unwrap(), before, "{name}");
         let own = leases.get(&resource(name)).await.unwrap().expect("held");
-        assert_eq!((own.owner.as_str(), own.epoch), ("n2:1", next.epoch()));
+        assert_eq!((own.owner.as_str(), own.epoch), ("n2:1", next.token()));
     }
 }
 
@@ -170,7 +170,7 @@ pub async fn a_removed_lease_reads_as_free<S: Store>(t: Fixture<S>) {
         t.lists(vec![], listed).await;
         assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost);
         assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::NotHeld);
-        assert!(held(&leases, &terms(&leases, name, "n2:1")).await.epoch() > lease.epoch());
+        assert!(held(&leases, &terms(&leases, name, "n2:1")).await.token() > lease.token());
     }
 }
 
@@ -184,7 +184,7 @@ pub async fn renewal_through_an_older_handle_keeps_the_newer_terms<S: Store>(t: 
     assert_eq!(older.good_until(), newer.good_until());
     t.env.sleep(Duration::from_millis(2_500)).await;
     let refusal = refused(&leases, &LeaseRequest { owner: "n2:1".into(), ..ask(600) }).await;
-    assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(newer.epoch()) });
+    assert_eq!(refusal, Refusal::Held { by: "n1:1".into(), epoch: Some(newer.token()) });
 }
 
 /// Near the end of a lease, replicas may briefly have no record. The holder then releases the lease instead of renewing it.
@@ -215,7 +215,7 @@ pub async fn lease_after_a_leap_of_the_clock_is_doubtful_until_it_is_renewed<S: 
         let of_the_sleeper = held(&peer, &terms(&peer, name, "n1:1")).await;
         assert_eq!(
             (view.epoch, peer.release(&of_the_sleeper).await.unwrap()),
-            (lease.epoch(), ReleaseAnswer::Released)
+            (lease.token(), ReleaseAnswer::Released)
         );
         held(&peer, &terms(&peer, name, "n2:1")).await;
         assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Lost);

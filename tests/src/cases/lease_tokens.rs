@@ -37,11 +37,11 @@ async fn store_release<B: Bucket>(bucket: &B, name: &str, token: u64) -> u64 {
 /// Expects that a read, a listing and a refusal show this tenure.
 async fn assert_shown<S: Store>(t: &Fixture<S>, reader: &Leases<S>, lease: &Tenure) {
     let view = reader.get(lease.resource()).await.unwrap().expect("held");
-    assert_eq!((view.owner.as_str(), view.epoch), (lease.owner(), lease.epoch()));
+    assert_eq!((view.owner.as_str(), view.epoch), (lease.owner(), lease.token()));
     let class = class(lease.resource().class());
     t.lists(vec![view], || async { reader.list(&class, &ReadConsistency::Leader).await.unwrap() }).await;
     let refusal = refused(reader, &terms(reader, lease.resource().name(), "reader:1")).await;
-    assert_eq!(refusal, Refusal::Held { by: lease.owner().into(), epoch: Some(lease.epoch()) });
+    assert_eq!(refusal, Refusal::Held { by: lease.owner().into(), epoch: Some(lease.token()) });
 }
 
 /// Readers see the same token before and after the first renewal.
@@ -52,7 +52,7 @@ pub async fn claim_stores_its_base_and_every_later_write_its_token<S: Store>(t: 
         let bucket = bucket(&t, slot).await;
         let assert_token_is_stored = async |lease: &Tenure| {
             let (record, _) = raw_record(&bucket, name).await.unwrap();
-            assert_eq!((record.epoch, record.base), (Some(lease.epoch()), None), "{name}");
+            assert_eq!((record.epoch, record.base), (Some(lease.token()), None), "{name}");
         };
         let released = held(&leases, &terms(&leases, name, "n1:1")).await;
         assert_eq!(leases.release(&released).await.unwrap(), ReleaseAnswer::Released);
@@ -60,7 +60,7 @@ pub async fn claim_stores_its_base_and_every_later_write_its_token<S: Store>(t: 
 
         let lease = held(&leases, &terms(&leases, name, "n1:1")).await;
         let (record, revision) = raw_record(&bucket, name).await.unwrap();
-        assert_eq!((record.epoch, record.base), (None, Some(lease.epoch() - revision)), "{name}");
+        assert_eq!((record.epoch, record.base), (None, Some(lease.token() - revision)), "{name}");
         assert_shown(&t, &reader, &lease).await;
         assert_eq!(leases.renew(&lease).await.unwrap(), RenewAnswer::Extended);
         assert_token_is_stored(&lease).await;
@@ -90,7 +90,7 @@ pub async fn former_tenure_does_not_renew_the_next_claim_of_its_owner<S: Store>(
         let former = held(&leases, &terms(&leases, name, "n1:1")).await;
         assert_eq!(bucket(&t, slot).await.purge(former.resource().key(), u64::MAX - 1).await.unwrap(), 1);
         let lease = held(&again, &terms(&again, name, "n1:1")).await;
-        assert!(lease.epoch() > former.epoch(), "{name}");
+        assert!(lease.token() > former.token(), "{name}");
         assert_eq!(leases.renew(&former).await.unwrap(), RenewAnswer::Lost);
         assert_eq!(again.renew(&lease).await.unwrap(), RenewAnswer::Extended);
     }
@@ -100,29 +100,29 @@ pub async fn former_tenure_does_not_renew_the_next_claim_of_its_owner<S: Store>(
 pub async fn claim_over_a_removal_marker_opens_the_base_again<S: Store>(t: Fixture<S>) {
     let early = t.leases().await;
     let first = held(&early, &terms(&early, "lock:first", "n1:1")).await;
-    raise_bases(&bucket(&t, &EPOCHS).await, first.epoch() + FAR).await.unwrap();
+    raise_bases(&bucket(&t, &EPOCHS).await, first.token() + FAR).await.unwrap();
     let late = t.leases().await;
     for (slot, name) in KINDS {
         let removed = held(&late, &terms(&late, name, "n2:1")).await;
-        assert!(removed.epoch() > first.epoch() + FAR, "{name} is above the floor");
+        assert!(removed.token() > first.token() + FAR, "{name} is above the floor");
         let put =
             bucket(&t, slot).await.put(removed.resource().key(), WriteContent::Removal, ExpectedRevision::Any).await;
         assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
-        assert!(held(&early, &terms(&early, name, "n1:1")).await.epoch() > removed.epoch(), "{name}");
+        assert!(held(&early, &terms(&early, name, "n1:1")).await.token() > removed.token(), "{name}");
     }
 }
 
 /// No base explains the record's token, as after a loss of `epochs`. The forced base is stored for every process.
 pub async fn record_with_a_token_above_the_base_forces_a_higher_base<S: Store>(t: Fixture<S>) {
     let leases = t.leases().await;
-    let high = held(&leases, &terms(&leases, "lock:first", "n1:1")).await.epoch() + FAR;
+    let high = held(&leases, &terms(&leases, "lock:first", "n1:1")).await.token() + FAR;
     for (slot, name) in KINDS {
         store_release(&bucket(&t, slot).await, name, high).await;
-        assert!(held(&leases, &terms(&leases, name, "n1:1")).await.epoch() > high, "{name}");
+        assert!(held(&leases, &terms(&leases, name, "n1:1")).await.token() > high, "{name}");
     }
     let later = t.leases().await;
     for name in ["seat:b", "lock:b"] {
-        assert!(held(&later, &terms(&later, name, "n2:1")).await.epoch() > high, "{name}");
+        assert!(held(&later, &terms(&later, name, "n2:1")).await.token() > high, "{name}");
     }
 }
 
@@ -136,11 +136,11 @@ pub async fn no_token_reaches_two_to_the_53<S: Store>(t: Fixture<S>) {
         assert!(error.to_string().contains("2^53"), "{error}");
         assert_eq!(raw_record(&duties, "lock:end").await.unwrap().1, revision);
     }
-    assert!(held(&leases, &terms(&leases, "lock:a", "n1:1")).await.epoch() < START_MAX);
+    assert!(held(&leases, &terms(&leases, "lock:a", "n1:1")).await.token() < START_MAX);
 
     store_release(&duties, "lock:high", START_MAX).await;
     let high = held(&leases, &terms(&leases, "lock:high", "n1:1")).await;
-    assert!((START_MAX + 1..TOKEN_LIMIT).contains(&high.epoch()), "{}", high.epoch());
+    assert!((START_MAX + 1..TOKEN_LIMIT).contains(&high.token()), "{}", high.token());
 
     raise_bases(&bucket(&t, &EPOCHS).await, TOKEN_LIMIT - 1).await.unwrap();
     let at_the_limit = t.leases().await;
@@ -162,8 +162,8 @@ pub async fn rollback_stores_at_least_the_token_that_it_replaces<S: Store>(t: Fi
         let rolled_back = || async { raw_record(&duties, name).await.filter(is_rollback) };
         let (record, _) = eventually(&t.env, "the claim is rolled back", rolled_back).await;
         // Readers may have seen the token of the stored claim.
-        let least = former.epoch() + u64::from(fault == Fault::DropReply);
-        assert!(record.epoch >= Some(least) && record.base.is_none(), "{record:?} after {}", former.epoch());
+        let least = former.token() + u64::from(fault == Fault::DropReply);
+        assert!(record.epoch >= Some(least) && record.base.is_none(), "{record:?} after {}", former.token());
     }
 }
 
@@ -207,7 +207,7 @@ pub async fn missing_base_is_a_final_error_until_a_new_handle_creates_it<S: Stor
     let new = t.leases().await;
     for former in &former {
         let name = former.resource().name();
-        assert!(held(&new, &terms(&new, name, "n2:1")).await.epoch() > former.epoch(), "{name}");
+        assert!(held(&new, &terms(&new, name, "n2:1")).await.token() > former.token(), "{name}");
     }
     held(&leases, &terms(&leases, "lock:c", "n1:1")).await;
 }

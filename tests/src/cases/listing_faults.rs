@@ -8,7 +8,7 @@ use coordproto::answer::{Cause, Landing, Unknown};
 use coordproto::listing::KeyVersion;
 use engine::lease::LeaseConfig;
 use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{BatchRead, Bucket, BucketSpec, ExpectedRevision, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join, join_all};
 use tokio::sync::watch as signal;
@@ -39,7 +39,7 @@ async fn pair<S: Store>(t: &Fixture<S>, age: Option<Duration>) -> (FaultyStore<S
 
 /// The default for other calls: only full scans and mirrors fail, because they would bypass what these cases test.
 fn otherwise(call: &BucketCall<'_>) -> Fault {
-    if call.verb == BucketVerb::Drain { Fault::DropRequest } else { Fault::None }
+    if call.verb == BucketVerb::FullScan { Fault::DropRequest } else { Fault::None }
 }
 
 /// Injects a fault into every call of one verb.
@@ -106,13 +106,13 @@ pub async fn what_a_copy_lacks_is_nobodys_word<S: Store>(t: Fixture<S>) {
         revisions.extend(fill(&direct, &all[revisions.len()..n]).await);
         for (times, held) in [(1, 0), (2, 0), (2, 5), (4, 5)] {
             let quorum = ReadConsistency::Quorum(barrier(&direct).await);
-            faulty.choose(first(times, BucketVerb::Copy, Fault::Split(held)));
+            faulty.choose(first(times, BucketVerb::ReadBatch, Fault::Split(held)));
             let listing = seats(&b, &quorum).await.unwrap();
             let listed: Vec<u64> = listing.entries.iter().map(|(_, version)| version.revision).collect();
             assert_eq!(listed, revisions, "{n} keys, {times} copies with {held}");
         }
         let quorum = ReadConsistency::Quorum(barrier(&direct).await);
-        faulty.choose(every(BucketVerb::Copy, Fault::Split(0)));
+        faulty.choose(every(BucketVerb::ReadBatch, Fault::Split(0)));
         let short = seats(&b, &quorum).await.unwrap_err();
         assert!(
             matches!(&short.cause, Cause::Garbage(what) if what.ends_with("that an index names and no copy holds"))
@@ -123,12 +123,12 @@ pub async fn what_a_copy_lacks_is_nobodys_word<S: Store>(t: Fixture<S>) {
     let keys: Vec<_> = all[..12].iter().map(|name| key(name)).collect();
     assert_eq!(direct.purge(&keys[3], revisions[3]).await.unwrap(), 1);
     let (seats, seq) = (class("seat").filter(), revisions[1_099]);
-    faulty.choose(first(2, BucketVerb::Copy, Fault::Split(0)));
+    faulty.choose(first(2, BucketVerb::ReadBatch, Fault::Split(0)));
     let mut found = b.since(&seats, &keys, seq, b.deadline()).await.unwrap();
     found.sort_unstable_by_key(|(_, version)| version.revision);
     let found: Vec<u64> = found.into_iter().map(|(_, version)| version.revision).collect();
     assert_eq!(found, [&revisions[..3], &revisions[4..12]].concat());
-    faulty.choose(every(BucketVerb::Copy, Fault::Split(0)));
+    faulty.choose(every(BucketVerb::ReadBatch, Fault::Split(0)));
     let short = b.since(&seats, &keys, seq, b.deadline()).await.unwrap_err();
     assert!(matches!(short.cause, Cause::Garbage(_)), "{short}");
 }
@@ -145,13 +145,13 @@ pub async fn what_comes_back_while_another_is_looked_for_is_told<S: Store>(t: Fi
     let (below, mut indexes, mut copies) = (direct, 0, 0);
     faulty.choose(move |call| {
         indexes += usize::from(call.verb == BucketVerb::Index);
-        copies += usize::from(call.verb == BucketVerb::Copy);
+        copies += usize::from(call.verb == BucketVerb::ReadBatch);
         match call.verb {
             // Only the newest key is proved gone. Another is erased before the index is read.
-            BucketVerb::Copy if copies == 1 => return Fault::Split(0),
+            BucketVerb::ReadBatch if copies == 1 => return Fault::Split(0),
             BucketVerb::Index if indexes == 2 => drop(before_it_goes_on(below.purge(&key(names[0]), u64::MAX - 1))),
             // The last one is erased after the first reappeared.
-            BucketVerb::Copy if copies == 2 => before_it_goes_on(async {
+            BucketVerb::ReadBatch if copies == 2 => before_it_goes_on(async {
                 stored(&below, names[0], value("again"), ExpectedRevision::Any).await;
                 drop(below.purge(&key(names[1]), u64::MAX - 1).await);
             }),
@@ -169,7 +169,7 @@ pub async fn what_comes_back_while_another_is_looked_for_is_told<S: Store>(t: Fi
             }
         }
     };
-    let by = t.env.now() + LIST_WITHIN;
+    let by = t.env.now() + LIST_TIMEOUT;
     assert!(listed || t.env.within(by, told).await.is_ok(), "nobody is told of a live key");
 }
 
@@ -195,7 +195,7 @@ pub async fn a_silent_pass_is_ended_and_the_rest_is_read<S: Store>(t: Fixture<S>
             BucketVerb::Index => index,
             BucketVerb::KeyScan => each,
             // No batch get may replace the consumer, even if it is slow.
-            BucketVerb::Copy => Fault::DropRequest,
+            BucketVerb::ReadBatch => Fault::DropRequest,
             _ => Fault::None,
         };
         let b = bucket_through(&t, &FaultyStore::new(silent, t.env.clone(), misled), None).await;
@@ -225,7 +225,7 @@ pub async fn a_pass_whose_records_age_out_is_ended<S: Store>(t: Fixture<S>) {
             read |= call.verb == BucketVerb::Read;
             match call.verb {
                 BucketVerb::KeyScan => fault,
-                BucketVerb::Copy if !read => Fault::DropRequest,
+                BucketVerb::ReadBatch if !read => Fault::DropRequest,
                 _ => Fault::None,
             }
         }
@@ -265,7 +265,7 @@ pub async fn a_marker_from_the_past_hides_no_key<S: Store>(t: Fixture<S>) {
     let stale_pass = |call: &BucketCall<'_>| if call.verb == BucketVerb::KeyScan { Fault::Stale } else { Fault::None };
     let stale_copies = |call: &BucketCall<'_>| match call.verb {
         BucketVerb::KeyScan => Fault::DropRequest,
-        BucketVerb::Copy => Fault::Stale,
+        BucketVerb::ReadBatch => Fault::Stale,
         _ => Fault::None,
     };
     for (copies, behind) in [(false, stale_pass as fn(&BucketCall<'_>) -> Fault), (true, stale_copies)] {
@@ -303,7 +303,7 @@ pub async fn without_a_consumer_a_listing_is_made_of_copies<S: Store>(t: Fixture
         let (asked, copies) = signal::channel(0);
         let mut chosen = every(BucketVerb::KeyScan, fault);
         faulty.choose(move |call| {
-            asked.send_modify(|copies| *copies += usize::from(call.verb == BucketVerb::Copy));
+            asked.send_modify(|copies| *copies += usize::from(call.verb == BucketVerb::ReadBatch));
             chosen(call)
         });
         let listing = seats(&b, &ReadConsistency::Leader).await.unwrap();
@@ -315,7 +315,7 @@ pub async fn without_a_consumer_a_listing_is_made_of_copies<S: Store>(t: Fixture
         // Without batch gets the listing is unknown.
         faulty.choose(move |call| match call.verb {
             BucketVerb::KeyScan if fault != Fault::Delay(Duration::from_secs(60)) => fault,
-            BucketVerb::KeyScan | BucketVerb::Copy => Fault::DropRequest,
+            BucketVerb::KeyScan | BucketVerb::ReadBatch => Fault::DropRequest,
             _ => Fault::None,
         });
         told(&seats(&b, &ReadConsistency::Leader).await.unwrap_err(), &b);
@@ -371,12 +371,12 @@ pub async fn a_member_behind_is_asked_again_and_never_believed<S: Store>(t: Fixt
         let barrier = barrier(&direct).await;
         let quorum = ReadConsistency::Quorum(barrier.clone());
         for times in [1, 4] {
-            faulty.choose(first(times, BucketVerb::Copy, Fault::Stale));
+            faulty.choose(first(times, BucketVerb::ReadBatch, Fault::Stale));
             let listing = seats(&b, &quorum).await.unwrap();
             let listed: Vec<u64> = listing.entries.iter().map(|(_, version)| version.revision).collect();
             assert_eq!(listed, rewritten, "behind {times} times");
         }
-        faulty.choose(every(BucketVerb::Copy, Fault::Stale));
+        faulty.choose(every(BucketVerb::ReadBatch, Fault::Stale));
         let refused = seats(&b, &quorum).await.unwrap_err();
         assert_eq!(refused.cause, Cause::Stale { answered: past.revision, known: barrier.revision });
         told(&refused, &b);
@@ -384,7 +384,7 @@ pub async fn a_member_behind_is_asked_again_and_never_believed<S: Store>(t: Fixt
         let listing = seats(&b, &ReadConsistency::Quorum(past)).await.unwrap();
         assert!(listing.entries.iter().all(|(_, version)| version.revision < barrier.revision));
         assert_eq!(listing.entries.len(), n);
-        faulty.choose(every(BucketVerb::Copy, Fault::DropRequest));
+        faulty.choose(every(BucketVerb::ReadBatch, Fault::DropRequest));
         let refused = seats(&b, &quorum).await.unwrap_err();
         assert_eq!(refused.cause, Cause::Timeout);
         told(&refused, &b);
@@ -499,9 +499,9 @@ pub async fn a_listing_ends_at_its_deadline<S: Store>(t: Fixture<S>) {
     let all = seat_names(1_100);
     fill(&direct, &all[..3]).await;
     let within = Duration::from_secs(1);
-    let long = Fault::Delay(LIST_WITHIN * 2);
-    let large = [BucketVerb::Index, BucketVerb::Copy].map(|verb| (verb, 1_100));
-    for (verb, n) in [BucketVerb::KeyScan, BucketVerb::Index, BucketVerb::Read, BucketVerb::Copy]
+    let long = Fault::Delay(LIST_TIMEOUT * 2);
+    let large = [BucketVerb::Index, BucketVerb::ReadBatch].map(|verb| (verb, 1_100));
+    for (verb, n) in [BucketVerb::KeyScan, BucketVerb::Index, BucketVerb::Read, BucketVerb::ReadBatch]
         .map(|verb| (verb, 3))
         .into_iter()
         .chain(large)
@@ -520,11 +520,11 @@ pub async fn a_listing_ends_at_its_deadline<S: Store>(t: Fixture<S>) {
                 BucketVerb::KeyScan if verb == BucketVerb::KeyScan => Fault::Silent(1),
                 // Forces single reads, or delays the batch gets that would replace a silent scan.
                 BucketVerb::KeyScan if verb == BucketVerb::Read => Fault::Split(0),
-                BucketVerb::Copy if verb == BucketVerb::KeyScan && leader => long,
+                BucketVerb::ReadBatch if verb == BucketVerb::KeyScan && leader => long,
                 _ => otherwise(call),
             });
             let began = t.env.now();
-            let by = began + if asks { within } else { LIST_WITHIN };
+            let by = began + if asks { within } else { LIST_TIMEOUT };
             let answer = b.list(&class("seat").filter(), &certified, by).await;
             let took = t.env.now().since(began);
             faulty.choose(|_| Fault::None);
@@ -536,7 +536,7 @@ pub async fn a_listing_ends_at_its_deadline<S: Store>(t: Fixture<S>) {
             assert_eq!(unknown.cause, Cause::Timeout, "{verb:?} {certified:?}");
             told(&unknown, &b);
             // The listing does not wait for the slow reply.
-            let most = if t.leaps { within + LAST_WORD } else { LIST_WITHIN };
+            let most = if t.leaps { within + LAST_WORD } else { LIST_TIMEOUT };
             assert!(took >= within && took <= most, "{verb:?} {certified:?}: {took:?}");
         }
     }
@@ -545,20 +545,20 @@ pub async fn a_listing_ends_at_its_deadline<S: Store>(t: Fixture<S>) {
 /// A barrier without an acknowledgement is unknown.
 pub async fn an_unanswered_barrier_is_unknown<S: Store>(t: Fixture<S>) {
     let (faulty, b, _) = pair(&t, None).await;
-    for fault in [Fault::DropRequest, Fault::DropReply, Fault::Delay(LIST_WITHIN)] {
+    for fault in [Fault::DropRequest, Fault::DropReply, Fault::Delay(LIST_TIMEOUT)] {
         faulty.choose(every(BucketVerb::Put, fault));
         let unknown = b.barrier(t.env.now() + Duration::from_millis(200)).await.unwrap_err();
         assert_eq!((unknown.op, &*unknown.resource, unknown.cause), ("barrier", b.name(), Cause::Timeout), "{fault:?}");
     }
     // After one lost reply the barrier is written again, and uses the acknowledged write.
-    for fault in [Fault::DropRequest, Fault::DropReply, Fault::Delay(LIST_WITHIN)] {
+    for fault in [Fault::DropRequest, Fault::DropReply, Fault::Delay(LIST_TIMEOUT)] {
         let lost = AtomicBool::new(false);
         faulty.choose(move |call| match call.verb {
             BucketVerb::Put if !lost.swap(true, Ordering::Relaxed) => fault,
             _ => Fault::None,
         });
         let began = t.env.now();
-        let barrier = b.barrier(began + LIST_WITHIN).await.unwrap();
+        let barrier = b.barrier(began + LIST_TIMEOUT).await.unwrap();
         assert!(barrier.sent > began, "{fault:?}");
         assert_eq!(b.get(&barrier.key).await.unwrap().expect("written").revision, barrier.revision);
     }
@@ -569,7 +569,7 @@ pub async fn an_unknown_listing_of_leases_names_the_class<S: Store>(t: Fixture<S
     let faulty = FaultyStore::new(t.store.clone(), t.env.clone(), |_| Fault::None);
     let leases = t.leases_on(&faulty, LeaseConfig { ..t.config() }).await;
     let node = crate::held(&leases, &crate::terms(&leases, "node:n1", "n1:1")).await;
-    for verb in [BucketVerb::Index, BucketVerb::Copy] {
+    for verb in [BucketVerb::Index, BucketVerb::ReadBatch] {
         faulty.choose(every(verb, Fault::DropRequest));
         let certified = if verb == BucketVerb::Index {
             ReadConsistency::Leader

@@ -11,7 +11,7 @@ use coordproto::listing::PageCursor;
 use engine::lease::RenewAnswer;
 use engine::store::counting::CountingStore;
 use engine::store::faulty::{BucketCall, BucketVerb, Fault, FaultyStore};
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{
     Barrier, Bucket, ExpectedRevision, Listing, PutAnswer, ReadConsistency, Store, WriteContent, bulk,
 };
@@ -23,7 +23,7 @@ use crate::{Fixture, before_it_goes_on, class, eventually, held, terms};
 
 /// Lists the seats with the usual deadline.
 pub(super) async fn seats<B: Bucket>(bucket: &B, certified: &ReadConsistency) -> Result<Listing, Unknown> {
-    bucket.list(&class("seat").filter(), certified, bucket.env().now() + LIST_WITHIN).await
+    bucket.list(&class("seat").filter(), certified, bucket.env().now() + LIST_TIMEOUT).await
 }
 
 pub(super) async fn barrier<B: Bucket>(bucket: &B) -> Barrier {
@@ -163,7 +163,7 @@ pub async fn a_class_of_any_size_is_listed_whole<S: Store>(t: Fixture<S>) {
     let counting = CountingStore::new(t.store.clone());
     // Full scans and mirrors have their own cases.
     let by_index =
-        |call: &BucketCall<'_>| if call.verb == BucketVerb::Drain { Fault::DropRequest } else { Fault::None };
+        |call: &BucketCall<'_>| if call.verb == BucketVerb::FullScan { Fault::DropRequest } else { Fault::None };
     let faulty = FaultyStore::new(counting.clone(), t.env.clone(), by_index);
     let b = bucket_through(&t, &faulty, None).await;
     let all = seat_names(2_500);
@@ -180,13 +180,13 @@ pub async fn a_class_of_any_size_is_listed_whole<S: Store>(t: Fixture<S>) {
             let listing = seats(&b, &ReadConsistency::Quorum(barrier)).await.unwrap();
             assert_eq!(revisions(&listing), want, "{n}");
             let calls = counting.take();
-            assert_eq!((calls.pass, calls.read, calls.put), (0, 0, 0), "{n}: {calls:?}");
-            assert!(calls.index > 0 && (one_answer || calls.copy > 1), "{n}: {calls:?}");
+            assert_eq!((calls.key_scans, calls.read, calls.put), (0, 0, 0), "{n}: {calls:?}");
+            assert!(calls.index > 0 && (one_answer || calls.batches > 1), "{n}: {calls:?}");
         }
         t.lists(want.clone(), || async { revisions(&seats(&b, &ReadConsistency::Leader).await.unwrap()) }).await;
         // No consumer can be created.
         faulty.choose(|call| match call.verb {
-            BucketVerb::KeyScan | BucketVerb::Drain => Fault::DropRequest,
+            BucketVerb::KeyScan | BucketVerb::FullScan => Fault::DropRequest,
             _ => Fault::None,
         });
         let listing = seats(&b, &ReadConsistency::Leader).await.unwrap();
@@ -298,8 +298,8 @@ pub async fn a_barrier_that_moves_meanwhile_is_listed_as_it_was_read_last<S: Sto
             // One request for all keys, then five parts, four at a time. The fifth starts after another was answered.
             faulty.choose(move |call| {
                 match call.verb {
-                    BucketVerb::Drain => return Fault::DropRequest,
-                    BucketVerb::Copy => asked.insert(call.about.to_owned()),
+                    BucketVerb::FullScan => return Fault::DropRequest,
+                    BucketVerb::ReadBatch => asked.insert(call.about.to_owned()),
                     _ => return Fault::None,
                 };
                 if asked.len() == 6 && moves.load(Ordering::Relaxed) == 0 {
@@ -310,7 +310,7 @@ pub async fn a_barrier_that_moves_meanwhile_is_listed_as_it_was_read_last<S: Sto
                 Fault::None
             });
             // A class this large takes long on a busy machine.
-            let (quorum, by) = (ReadConsistency::Quorum(before.clone()), t.env.now() + LIST_WITHIN * 6);
+            let (quorum, by) = (ReadConsistency::Quorum(before.clone()), t.env.now() + LIST_TIMEOUT * 6);
             let listing = b.list(&class("seat").filter(), &quorum, by).await.unwrap();
             faulty.choose(|_| Fault::None);
             let after = moved.load(Ordering::Relaxed);
@@ -349,7 +349,7 @@ pub async fn a_renewal_carries_a_listing_of_the_leases<S: Store>(t: Fixture<S>) 
         assert_eq!(views.iter().map(|view| view.resource.name()).collect::<Vec<_>>(), [name]);
     }
     let calls = counting.take();
-    assert_eq!((calls.put, calls.pass, calls.read, calls.standing), (0, 0, 0, 0), "{calls:?}");
+    assert_eq!((calls.put, calls.key_scans, calls.read, calls.stream_states), (0, 0, 0, 0), "{calls:?}");
     // A lease of another bucket proves nothing here, so the listing writes its own barrier.
     let views = leases.list(&class("worker"), &ReadConsistency::Quorum(leases.barrier(&node))).await.unwrap();
     assert_eq!(views.iter().map(|view| view.resource.name()).collect::<Vec<_>>(), ["worker:a"]);

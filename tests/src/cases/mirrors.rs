@@ -16,8 +16,17 @@ use crate::{Fixture, before_it_goes_on, eventually};
 const KEYS: usize = 300;
 
 /// What a listing from a mirror costs at rest.
-const AT_REST: RequestCounts =
-    RequestCounts { read: 0, put: 0, purge: 0, index: 0, pass: 0, copy: 0, drain: 0, standing: 1, asked: 0 };
+const AT_REST: RequestCounts = RequestCounts {
+    read: 0,
+    put: 0,
+    purge: 0,
+    index: 0,
+    key_scans: 0,
+    batches: 0,
+    full_scans: 0,
+    stream_states: 1,
+    asked: 0,
+};
 
 /// Expects these requests, where no stale replica causes more.
 #[track_caller]
@@ -92,25 +101,25 @@ impl<S: Store> Seats<S> {
 /// The second listing loads the mirror. Writes, markers and purges then cost a few requests.
 pub async fn repeated_listing_reads_only_the_changes<S: Store>(t: Fixture<S>) {
     let mut s = Seats::new(&t, None).await;
-    assert_eq!(s.checked().await.standing, 0, "one listing loads no mirror");
-    costs(&t, s.checked().await, RequestCounts { copy: 1, ..AT_REST });
+    assert_eq!(s.checked().await.stream_states, 0, "one listing loads no mirror");
+    costs(&t, s.checked().await, RequestCounts { batches: 1, ..AT_REST });
     s.until_at_rest(&t).await;
     s.write(7).await;
-    costs(&t, s.checked().await, RequestCounts { copy: 1, ..AT_REST });
+    costs(&t, s.checked().await, RequestCounts { batches: 1, ..AT_REST });
     let values = seats(&s.reader, &ReadConsistency::Leader).await.unwrap().entries;
     let values: Vec<_> = values[6..9].iter().map(|(_, version)| version.value.as_deref().unwrap()).collect();
     assert_eq!(values, [&b"v"[..], b"again", b"v"]);
-    costs(&t, s.checked_by_quorum().await, RequestCounts { copy: 1, ..AT_REST });
+    costs(&t, s.checked_by_quorum().await, RequestCounts { batches: 1, ..AT_REST });
 
     for number in 100..150 {
         s.remove(number).await;
     }
     s.checked().await;
-    costs(&t, s.checked().await, RequestCounts { standing: 2, copy: 2, ..AT_REST });
+    costs(&t, s.checked().await, RequestCounts { stream_states: 2, batches: 2, ..AT_REST });
     for number in 100..150 {
         s.purge(number).await;
     }
-    costs(&t, s.checked().await, RequestCounts { standing: 2, index: 1, ..AT_REST });
+    costs(&t, s.checked().await, RequestCounts { stream_states: 2, index: 1, ..AT_REST });
     s.until_at_rest(&t).await;
     t.env.sleep(Duration::from_millis(100)).await;
     assert_eq!(s.counting.take(), RequestCounts::default(), "no request at rest");
@@ -131,7 +140,7 @@ pub async fn expired_records_leave_the_mirror<S: Store>(t: Fixture<S>) {
         last = s.counting.take();
     }
     // A broker deletes the records over some milliseconds.
-    assert!(!t.leaps || last == RequestCounts { copy: 1, ..AT_REST }, "{last:?}");
+    assert!(!t.leaps || last == RequestCounts { batches: 1, ..AT_REST }, "{last:?}");
 }
 
 /// The replica has dropped a replaced version and lacks its replacement. The mirror's count matches all the same.
@@ -141,9 +150,9 @@ pub async fn tail_with_a_hole_leaves_no_old_value<S: Store>(t: Fixture<S>) {
     s.write(6).await;
     let (writer, name, mut tails) = (s.writer.clone(), s.names[5].clone(), 0);
     s.faulty.choose(move |call| {
-        tails += usize::from(call.verb == BucketVerb::Drain);
+        tails += usize::from(call.verb == BucketVerb::FullScan);
         match call.verb {
-            BucketVerb::Drain if tails == 1 => {
+            BucketVerb::FullScan if tails == 1 => {
                 before_it_goes_on(stored(&writer, &name, value("newest"), ExpectedRevision::Any));
                 Fault::Stale
             }
@@ -166,11 +175,11 @@ pub async fn old_marker_in_the_mirror_hides_no_key<S: Store>(t: Fixture<S>) {
         let (mut heads, mut tails) = (0, 0);
         s.faulty.choose(move |call| {
             heads += usize::from(call.verb == BucketVerb::StreamState);
-            tails += usize::from(call.verb == BucketVerb::Drain);
+            tails += usize::from(call.verb == BucketVerb::FullScan);
             match call.verb {
                 BucketVerb::StreamState if heads <= stale_heads => Fault::Stale,
                 // Either only the second head knows better, or only a replica does.
-                BucketVerb::Drain if stale_heads == 1 && tails != 2 => Fault::Stale,
+                BucketVerb::FullScan if stale_heads == 1 && tails != 2 => Fault::Stale,
                 _ => Fault::None,
             }
         });
@@ -198,8 +207,8 @@ pub async fn mirror_under_random_faults_lists_what_was_written<S: Store>(t: Fixt
     let mut s = Seats::mirrored(&t).await;
     let env = t.env.clone();
     s.faulty.choose(move |call| match (call.verb, env.below(40)) {
-        (BucketVerb::StreamState | BucketVerb::Drain, 0..=3) => Fault::Stale,
-        (BucketVerb::StreamState | BucketVerb::Drain, 4) => Fault::DropReply,
+        (BucketVerb::StreamState | BucketVerb::FullScan, 0..=3) => Fault::Stale,
+        (BucketVerb::StreamState | BucketVerb::FullScan, 4) => Fault::DropReply,
         _ => Fault::None,
     });
     let (steps, mut from_mirror) = (if t.leaps { 400 } else { 60 }, 0);
@@ -223,7 +232,7 @@ pub async fn class_that_always_changes_is_listed_without_a_mirror<S: Store>(t: F
     for round in 0..4 {
         s.want = s.names.iter().map(|name| key(name)).zip(fill(&s.writer, &s.names).await).collect();
         let calls = s.checked().await;
-        assert!(round < 2 || (calls.standing, calls.index) == (0, 1), "{round}: {calls:?}");
+        assert!(round < 2 || (calls.stream_states, calls.index) == (0, 1), "{round}: {calls:?}");
     }
     s.until_at_rest(&t).await;
 }

@@ -31,7 +31,7 @@ pub async fn the_ttl_in_force_can_be_asked_for<S: Store>(t: Fixture<S>) {
     assert_eq!(leases.lease_ttl(), Duration::from_secs(45));
     let lease = held(&leases, &terms(&leases, "seat:a", "n1:1")).await;
     let peer = refused(&leases, &terms(&leases, "seat:a", "n2:1")).await;
-    assert_eq!(peer, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.epoch()) });
+    assert_eq!(peer, Refusal::Held { by: "n1:1".into(), epoch: Some(lease.token()) });
 }
 
 /// A bucket with too few replicas is refused, and the error has both counts. One with more is accepted.

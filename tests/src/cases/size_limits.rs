@@ -50,7 +50,7 @@ use engine::slots::secrets::Secrets;
 use engine::slots::status::Statuses;
 use engine::slots::table::{ChangeAnswer, CreateAnswer};
 use engine::store::faulty::{BucketVerb, Fault, FaultyStore};
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{Bucket, OpenError, Store};
 use jiff::Timestamp;
 
@@ -129,7 +129,7 @@ pub async fn where_even_a_marker_is_too_large_nothing_is_said<S: Store>(t: Fixtu
         panic!("it was not taken")
     };
     store.choose(|call| if call.verb == BucketVerb::Put { Fault::TooLarge } else { Fault::None });
-    let by = t.env.now() + LIST_WITHIN;
+    let by = t.env.now() + LIST_TIMEOUT;
     let Err(OpenError::Unknown(opened)) = Leases::open(t.env.clone(), &store, &t.config()).await else {
         panic!("the bases were created");
     };

@@ -37,7 +37,7 @@ const DIE: u8 = 2;
 #[derive(Default)]
 struct Node {
     next: AtomicU8,
-    counts_for_others: AtomicBool,
+    writes_for_others: AtomicBool,
     begun: AtomicU64,
     counted: AtomicU64,
     unknown: Mutex<Vec<(Instant, Instant)>>,
@@ -74,7 +74,7 @@ impl Node {
             let next = env.now() + PACE;
             while let Ok(Some(())) = env.within(next, open.next()).await {}
             env.sleep_until(next).await;
-            self.counts_for_others.store(budgets.counts_for_others(), SeqCst);
+            self.writes_for_others.store(budgets.writes_for_others(), SeqCst);
         }
         while open.next().await.is_some() {}
     }
@@ -110,7 +110,7 @@ async fn faults(brokers: &Brokers, settings: &BucketSettings, nodes: &[Node]) ->
         println!("{what}: longest charge {} ms", longest.unwrap_or_default());
     };
     let counting = async || {
-        let counts = || nodes.iter().find(|node| node.counts_for_others.load(SeqCst));
+        let counts = || nodes.iter().find(|node| node.writes_for_others.load(SeqCst));
         eventually(env, "a node counts for the others", || async { counts() }).await
     };
     let elected = async |began: Instant| {

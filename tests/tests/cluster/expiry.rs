@@ -67,7 +67,7 @@ impl Dead {
         let now = brokers.env.now();
         println!("{name}: ttl {ttl:?}, granted to a peer after {:?} and {} refusals", since(now), refusals.get());
         assert!(now >= self.lease.good_until(), "{name}: granted {:?} into a TTL of {ttl:?}", since(now));
-        assert!(granted.epoch() > self.lease.epoch());
+        assert!(granted.token() > self.lease.token());
         (granted, refusals.get())
     }
 }
@@ -211,7 +211,7 @@ fn a_record_that_outlives_its_ttl_is_lost_to_its_holder_and_free_for_the_next() 
             } else {
                 assert_eq!(leases.release(&former).await.unwrap(), ReleaseAnswer::NotHeld);
             }
-            assert!(held(&leases, &peer).await.epoch() > former.epoch(), "{name}");
+            assert!(held(&leases, &peer).await.token() > former.token(), "{name}");
         }
     });
 }
@@ -225,7 +225,7 @@ fn a_twin_of_the_same_node_id_renews_nothing() {
         for attempt in 0..ATTEMPTS {
             let name = format!("node:n{attempt}");
             let own = held(&first, &terms(&first, &name, "n1:5eed")).await;
-            let (epoch, until) = (own.epoch(), own.good_until());
+            let (epoch, until) = (own.token(), own.good_until());
             let mine = terms(&twin, &name, "n1:f00d");
             let told = twin.claim(&mine).await.unwrap();
             let (renewed, own) = renewed(brokers, &first, own).await;

@@ -94,7 +94,7 @@ fn an_outage_of_every_broker_is_unknown_and_afterwards_no_epoch_comes_twice() {
             assert_eq!(answer, RenewAnswer::Lost, "{}", lease.resource());
             let ask = LeaseRequest::new(lease.resource().clone(), "n1:1", short.lease_ttl());
             let LeaseClaim::Held(again) = claimed(brokers, &short, &ask).await else { panic!("nobody else claims it") };
-            assert!(again.epoch() > lease.epoch(), "{}", lease.resource());
+            assert!(again.token() > lease.token(), "{}", lease.resource());
         });
         join_all(lost).await;
 
@@ -104,10 +104,10 @@ fn an_outage_of_every_broker_is_unknown_and_afterwards_no_epoch_comes_twice() {
             let (answer, lease) = renewed(brokers, &long, lease).await;
             assert_eq!(answer, RenewAnswer::Extended, "{name}");
             let view = definite(brokers, async || long.get(lease.resource()).await).await.expect("held");
-            assert_eq!((view.owner.as_str(), view.epoch), ("n1:1", lease.epoch()), "{name}");
+            assert_eq!((view.owner.as_str(), view.epoch), ("n1:1", lease.token()), "{name}");
             let peer = terms(&long, &name, "n2:1");
             let LeaseClaim::Refused(refusal) = claimed(brokers, &long, &peer).await else { panic!("{name} is held") };
-            assert_eq!(refusal, Refusal::Held { by: "n1:1".to_owned(), epoch: Some(lease.epoch()) });
+            assert_eq!(refusal, Refusal::Held { by: "n1:1".to_owned(), epoch: Some(lease.token()) });
             let in_doubt = Cell::new(false);
             let release = async || long.release(&lease).await.inspect_err(|_| in_doubt.set(true));
             let told = definite(brokers, release).await;
@@ -117,7 +117,7 @@ fn an_outage_of_every_broker_is_unknown_and_afterwards_no_epoch_comes_twice() {
                 "{name}: {told:?}"
             );
             let LeaseClaim::Held(next) = claimed(brokers, &long, &peer).await else { panic!("{name} was released") };
-            assert!(next.epoch() > lease.epoch(), "{name}");
+            assert!(next.token() > lease.token(), "{name}");
         });
         join_all(kept).await;
     });
@@ -159,8 +159,8 @@ fn what_a_killed_broker_brings_back_is_below_the_fence() {
             assert_eq!(answer, RenewAnswer::Lost, "{name} came back as {back:?}");
             let ask = terms(&leases, &name, "n2:1");
             let LeaseClaim::Held(peers) = claimed(brokers, &leases, &ask).await else { panic!("{name}: {back:?}") };
-            assert!(peers.epoch() > lease.epoch(), "{name}");
-            assert!(back.is_none_or(|back| back.epoch < peers.epoch()), "{name}");
+            assert!(peers.token() > lease.token(), "{name}");
+            assert!(back.is_none_or(|back| back.epoch < peers.token()), "{name}");
             let before = leases.get(lease.resource()).await.unwrap();
             assert_eq!(renewed(brokers, &leases, lease.clone()).await.0, RenewAnswer::Lost, "{name}");
             assert_eq!(leases.release(&lease).await.unwrap(), ReleaseAnswer::NotHeld, "{name}");
@@ -170,6 +170,6 @@ fn what_a_killed_broker_brings_back_is_below_the_fence() {
         let (answer, kept) = renewed(brokers, &leases, kept).await;
         assert_eq!(answer, RenewAnswer::Extended, "what was held is held still");
         let told = refused(&leases, &terms(&leases, "seat:kept", "n2:1")).await;
-        assert_eq!(told, Refusal::Held { by: "n1:1".to_owned(), epoch: Some(kept.epoch()) });
+        assert_eq!(told, Refusal::Held { by: "n1:1".to_owned(), epoch: Some(kept.token()) });
     });
 }

@@ -78,10 +78,10 @@ fn store_restored_from_an_older_copy_serves_running_nodes() {
             // This node knows nothing of the lost writes, and claims before the running one can store a base.
             let other = brokers.leases(&brokers.store().await, &config).await;
             let next = Box::pin(claim(brokers, &other, "seat:unseen", "n6:1")).await;
-            assert!(next.epoch() > unseen.epoch(), "{} after {}", next.epoch(), unseen.epoch());
+            assert!(next.token() > unseen.token(), "{} after {}", next.token(), unseen.token());
             let next = Box::pin(claim(brokers, &leases, "seat:later", "n5:1")).await;
             took("claimed");
-            assert!(next.epoch() > later.epoch(), "{} after {}", next.epoch(), later.epoch());
+            assert!(next.token() > later.token(), "{} after {}", next.token(), later.token());
 
             assert_eq!(
                 renewed(brokers, &leases, later.clone()).await.0,
@@ -132,7 +132,7 @@ fn streams_in_memory_that_come_back_empty_serve_running_nodes() {
             took("lost");
             let next = claim(brokers, &leases, "seat:held", "n5:1").await;
             took("claimed");
-            assert!(next.epoch() > held.epoch(), "{} after {}", next.epoch(), held.epoch());
+            assert!(next.token() > held.token(), "{} after {}", next.token(), held.token());
             assert_eq!(renewed(brokers, &leases, next).await.0, RenewAnswer::Extended);
             took("renewed");
         });

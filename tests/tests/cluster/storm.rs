@@ -7,7 +7,7 @@ use std::time::Duration;
 use coordproto::answer::Unknown;
 use coordproto::slot::LEASES;
 use engine::lease::{LeaseClaim, LeaseRequest, Leases, Refusal, RenewAnswer, Tenure};
-use engine::store::nats::{NatsBucket, NatsPass, NatsStore};
+use engine::store::nats::{NatsBucket, NatsScan, NatsStore};
 use engine::store::{BucketSpec, BucketWatch, ReadConsistency, Store};
 use futures_util::future::{join, join_all};
 use parking_lot::Mutex;
@@ -33,7 +33,7 @@ struct Node {
 }
 
 impl Node {
-    async fn watch(&self) -> BucketWatch<NatsPass> {
+    async fn watch(&self) -> BucketWatch<NatsScan> {
         watch(&self.bucket, "seat").await.expect("nothing is failing")
     }
 }
@@ -56,7 +56,7 @@ async fn contend(brokers: &Brokers, own: &Node, other: &Node, ask: &LeaseRequest
     let seen = async || {
         let view = definite(brokers, async || other.leases.get(&ask.resource).await).await;
         let view = view.unwrap_or_else(|| panic!("{name}: held, and read as free"));
-        assert_eq!((view.owner, view.epoch), (ask.owner.to_string(), lease.epoch()), "{name}");
+        assert_eq!((view.owner, view.epoch), (ask.owner.to_string(), lease.token()), "{name}");
         view.revision
     };
     let acknowledged = seen().await;
@@ -115,7 +115,7 @@ fn a_follower_restarted_under_a_storm_of_claims_costs_nobody_a_seat() {
         let listed: HashMap<_, _> =
             listed.into_iter().map(|v| (v.resource.name().to_owned(), (v.owner, v.epoch))).collect();
         let won: HashMap<_, _> =
-            winners.lock().iter().map(|(name, l)| (name.clone(), (l.owner().to_owned(), l.epoch()))).collect();
+            winners.lock().iter().map(|(name, l)| (name.clone(), (l.owner().to_owned(), l.token()))).collect();
         assert_eq!(listed.len(), SEATS, "a listing is never short");
         // A stale replica may list an earlier lease. The leader may not.
         for (name, winner) in won.iter().filter(|(name, winner)| listed.get(*name) != Some(winner)) {
@@ -143,7 +143,7 @@ fn a_follower_restarted_under_a_storm_of_claims_costs_nobody_a_seat() {
 }
 
 /// Takes changes until the watch delivers this lease, or ends.
-async fn until_last(watch: &mut BucketWatch<NatsPass>, last: &Tenure) -> Result<(), Unknown> {
+async fn until_last(watch: &mut BucketWatch<NatsScan>, last: &Tenure) -> Result<(), Unknown> {
     while watch.changes.next().await?.0 != *last.resource().key() {}
     Ok(())
 }

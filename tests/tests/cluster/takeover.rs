@@ -80,7 +80,7 @@ impl Stranger {
         }
         if let Ok(view) = self.leases.get(&held).await {
             let view = view.expect("held by somebody all along");
-            assert_eq!((view.owner.as_str(), view.epoch), (self.twin.owner(), self.twin.epoch()), "{held}");
+            assert_eq!((view.owner.as_str(), view.epoch), (self.twin.owner(), self.twin.token()), "{held}");
         }
         if let Ok(view) = self.leases.get(self.fresh.resource()).await {
             self.misread += u64::from(view.is_none());

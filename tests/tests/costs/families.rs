@@ -47,7 +47,7 @@ use engine::slots::secrets::Secrets;
 use engine::slots::status::Statuses;
 use engine::slots::table::{ChangeAnswer, CreateAnswer};
 use engine::store::follow::WatchEvent;
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::nats::{NatsBucket, NatsStore};
 use engine::store::{Bucket, BucketSpec, ExpectedRevision, PutAnswer, ReadConsistency, Store, WriteContent};
 use futures_util::future::{join_all, try_join_all};
@@ -100,7 +100,7 @@ async fn large(counted: &mut Counted, store: &NatsStore) {
     }
     let filter = class("seat").filter();
     let barrier = bucket.barrier(bucket.deadline()).await.unwrap();
-    let by = || bucket.env().now() + LIST_WITHIN;
+    let by = || bucket.env().now() + LIST_TIMEOUT;
     let first = async |certified: &ReadConsistency, fresh: &RefCell<Vec<NatsBucket>>| {
         let bucket = fresh.borrow_mut().pop().unwrap();
         bucket.list(&filter, certified, by()).await

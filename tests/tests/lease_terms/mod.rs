@@ -124,7 +124,7 @@ async fn claim(process: &Process, name: &str, owner: &str) -> Tenure {
 async fn next_token(process: &Process, name: &str) -> u64 {
     let lease = claim(process, name, "passing:1").await;
     assert_eq!(process.release(&lease).await, Ok(ReleaseAnswer::Released));
-    lease.epoch()
+    lease.token()
 }
 
 /// The last token of ten tenures. They use more revisions than an opening and a claim do.
@@ -206,7 +206,7 @@ async fn new_term_gets_a_new_base_without_a_pause_and_leases_keep_their_tokens()
         let old = fleet.base(slot).await;
         fleet.store.elect(RIGHT_CLOCK);
 
-        let mut last_token = kept.epoch();
+        let mut last_token = kept.token();
         for _ in 0..4 {
             let began = fleet.env.now();
             let token = next_token(&process, &format!("{name}-other")).await;
@@ -215,8 +215,8 @@ async fn new_term_gets_a_new_base_without_a_pause_and_leases_keep_their_tokens()
             fleet.env.sleep(CHECK_LIFETIME / 2).await;
         }
         assert!(fleet.base(slot).await.base > old.base && last_token > old.ceiling, "{name}");
-        assert_eq!(process.get(kept.resource()).await.unwrap().expect("held").epoch, kept.epoch());
-        assert_eq!(claim(&process, name, "n1:1").await.epoch(), kept.epoch());
+        assert_eq!(process.get(kept.resource()).await.unwrap().expect("held").epoch, kept.token());
+        assert_eq!(claim(&process, name, "n1:1").await.token(), kept.token());
         assert_eq!(process.renew(&kept).await, Ok(RenewAnswer::Extended));
     }
 }
@@ -238,7 +238,7 @@ async fn token_rises_after_lost_writes_with_any_clock() {
                 fleet.cut_power(last_sync, clock).await;
 
                 let process = if is_restarted { fleet.process().await } else { running };
-                let token = claim(&process, name, "n2:1").await.epoch();
+                let token = claim(&process, name, "n2:1").await.token();
                 assert!(token - fleet.base(slot).await.base < lost_revision, "the revision recurs");
                 assert!(lost < token && token < TOKEN_LIMIT, "{name}, {clock:?}: {token} after {lost}");
             }
@@ -259,7 +259,7 @@ async fn ceiling_is_raised_before_a_token_above_it_is_granted() {
         let ceiling = fleet.base(&DUTIES).await.ceiling;
         duties.purge_all(&KeyFilter::every(), ceiling - first.base - 2).await.unwrap();
         for number in 0..5 {
-            lost = claim(&process, &format!("lock:{round}-{number}"), "n1:1").await.epoch();
+            lost = claim(&process, &format!("lock:{round}-{number}"), "n1:1").await.token();
             let stored = fleet.base(&DUTIES).await;
             assert!(stored.base == first.base && lost <= stored.ceiling, "{lost} under {stored:?}");
         }
@@ -359,7 +359,7 @@ async fn claim_whose_base_changes_before_its_grant_claims_again() {
         reader.get(&resource(LOCK)).await.unwrap().expect("the first write is stored").epoch
     };
     let (lease, first_token) = join(Box::pin(claim(&slow, LOCK, "n2:1")), Box::pin(meanwhile)).await;
-    assert!(first_token < lost && lost < lease.epoch(), "{first_token}, {lost}, {}", lease.epoch());
+    assert!(first_token < lost && lost < lease.token(), "{first_token}, {lost}, {}", lease.token());
     assert_eq!(slow.renew(&lease).await, Ok(RenewAnswer::Extended));
 }
 
@@ -415,7 +415,7 @@ async fn claim_that_is_confirmed_after_its_ttl_grants_nothing() {
         claim(&peer, LOCK, "n2:1").await
     };
     let (refusal, lease) = join(Box::pin(refused(&slow, &short)), Box::pin(later)).await;
-    assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(lease.epoch()) });
+    assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(lease.token()) });
 }
 
 #[tokio::test(start_paused = true)]
@@ -468,7 +468,7 @@ async fn release_from_before_a_loss_replaces_no_live_lease() {
             next_token(&process, "lock:other").await;
         }
         let refusal = refused(&process, &terms(&process, LOCK, "n1:1")).await;
-        assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(live.epoch()) });
+        assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(live.token()) });
     }
 }
 
@@ -485,7 +485,7 @@ async fn repeated_claim_does_not_take_the_low_token_of_an_unconfirmed_record() {
 
     let second = fleet.process().await;
     assert!(second.get(&resource(LOCK)).await.unwrap().expect("it is stored").epoch < lost);
-    assert!(claim(&second, LOCK, "ann").await.epoch() > lost);
+    assert!(claim(&second, LOCK, "ann").await.token() > lost);
 }
 
 /// The loss brings back a tenure that its process has released, and followed with another.
@@ -507,7 +507,7 @@ async fn claim_does_not_continue_an_earlier_tenure_that_a_loss_brings_back() {
             duties.put(earlier.resource().key(), WriteContent::Value(record.clone()), ExpectedRevision::Any).await;
         assert!(matches!(put, Ok(PutAnswer::Stored(_))), "{put:?}");
     }
-    assert!(claim(&process, LOCK, "ann").await.epoch() > lost);
+    assert!(claim(&process, LOCK, "ann").await.token() > lost);
 }
 
 /// A client repeats its claim through another process, which may have been idle since before the last election.
@@ -519,7 +519,7 @@ async fn repeated_claim_keeps_a_token_of_the_current_base() {
         let first = fleet.elect().await;
         let lease = claim(&first, LOCK, "ann").await;
         let second = if has_old_base { idle } else { fleet.process().await };
-        assert_eq!(claim(&second, LOCK, "ann").await.epoch(), lease.epoch());
+        assert_eq!(claim(&second, LOCK, "ann").await.token(), lease.token());
         assert_eq!(first.renew(&lease).await, Ok(RenewAnswer::Extended));
     }
 }

@@ -251,15 +251,19 @@ fn what_a_drain_is_held_against() {
 
 #[test]
 fn a_large_class_that_is_most_of_its_bucket_is_drained() {
-    assert!(is_drained(1_024, 1_152) && is_drained(KEYS_MAX, KEYS_MAX));
-    assert!(!is_drained(1_023, 1_023) && !is_drained(1_024, 1_153) && !is_drained(KEYS_MAX + 1, KEYS_MAX + 1));
+    assert!(prefers_full_scan(1_024, 1_152) && prefers_full_scan(KEYS_MAX, KEYS_MAX));
+    assert!(
+        !prefers_full_scan(1_023, 1_023)
+            && !prefers_full_scan(1_024, 1_153)
+            && !prefers_full_scan(KEYS_MAX + 1, KEYS_MAX + 1)
+    );
 }
 
 #[test]
 fn a_drain_ends_at_twice_what_there_was() {
-    assert_eq!(goes_on(0, 0), Ok(()));
-    assert_eq!(goes_on(2_000, 1_000), Ok(()));
-    assert!(goes_on(2_001, 1_000).is_err());
-    assert_eq!(goes_on(0, KEYS_MAX * 9 / 8), Ok(()));
-    assert!(goes_on(0, KEYS_MAX * 9 / 8 + 1).is_err());
+    assert_eq!(check_progress(0, 0), Ok(()));
+    assert_eq!(check_progress(2_000, 1_000), Ok(()));
+    assert!(check_progress(2_001, 1_000).is_err());
+    assert_eq!(check_progress(0, KEYS_MAX * 9 / 8), Ok(()));
+    assert!(check_progress(0, KEYS_MAX * 9 / 8 + 1).is_err());
 }

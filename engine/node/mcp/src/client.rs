@@ -26,7 +26,7 @@ use crate::message::{BYTES_MAX, Excess};
 /// How long a server may take to answer after its start. Some download themselves first.
 pub const START_WITHIN: Duration = Duration::from_secs(60);
 /// How long a running server may take to list its tools.
-pub const LIST_WITHIN: Duration = Duration::from_secs(10);
+pub const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a server over HTTP lists its tools. That shows whether it is still there.
 const PROBE_EVERY: Duration = Duration::from_secs(30);
 /// The most pages of one list of tools.
@@ -251,7 +251,7 @@ impl Client {
                     () = env.sleep(PROBE_EVERY), if probes => {}
                 }
                 self.listed = changes.count();
-                let error = match env.within(env.now() + LIST_WITHIN, Box::pin(list(&peer))).await {
+                let error = match env.within(env.now() + LIST_TIMEOUT, Box::pin(list(&peer))).await {
                     Ok(Ok(tools)) => {
                         self.tools = tools;
                         probes = is_remote;
@@ -263,7 +263,7 @@ impl Client {
                         continue;
                     }
                     Ok(Err(error)) => error,
-                    Err(_) => format!("it did not list its tools within {} s", LIST_WITHIN.as_secs()),
+                    Err(_) => format!("it did not list its tools within {} s", LIST_TIMEOUT.as_secs()),
                 };
                 if is_remote {
                     return error;

@@ -27,7 +27,7 @@ use std::sync::Arc;
 pub use rmcp::model::{JsonObject, Tool};
 
 pub use self::call::{Called, Meta};
-pub use self::client::{Client, Connection, LIST_WITHIN, START_WITHIN};
+pub use self::client::{Client, Connection, LIST_TIMEOUT, START_WITHIN};
 pub use self::content::RESULT_BYTES_MAX;
 pub use self::http::{Endpoint, HttpSender, with_call_settings};
 pub use self::transport::{Pipes, connect_over_http, connect_over_pipes};

@@ -57,7 +57,7 @@ pub(super) async fn guard(State(api): State<Api>, request: Request, next: Next) 
     let wait = if is_write_of(&["/leases"]) {
         Some(LEASES_WAIT)
     } else {
-        is_write_of(&WAITING).then_some(failover::OVER_WITHIN)
+        is_write_of(&WAITING).then_some(failover::ELECTION_TIMEOUT)
     };
     let until = wait.filter(|_| expects_leader(&api, fleet_store)).map(|wait| env.now() + wait);
     let applied = runtime.current().map(|applied| applied.epoch);

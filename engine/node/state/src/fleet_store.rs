@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use coordproto::clock::ClockOffsets;
 use coordproto::slot::{CHANGES, CHANNELS, CLAIMS, CONFIG, HISTORIES, INBOX, INTEGRATIONS, LEDGER, OBJECTS, Slot};
-pub use engine::coordination::once::SETTLE_WITHIN;
+pub use engine::coordination::once::SETTLE_TIMEOUT;
 use engine::env::Env;
 use engine::lease::LeaseView;
 use engine::slots::buckets::Buckets;

@@ -4,7 +4,7 @@
 //! After that stage, a part takes over the new company, and the apply waits for it for one second at most. If it fails
 //! there, the node logs the failure and asks the part again.
 //!
-//! Uses [`crate::applied`]. Tests: `control/tests/apply.rs`.
+//! Uses [`crate::applied`]. Tests: `engine/node/src/control/tests/apply.rs`.
 
 use std::fmt;
 use std::future::Future;

@@ -42,7 +42,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     /// Notes that this node's presence has begun or ended. The node is then a newcomer again.
     pub(super) fn follow_presence(&mut self) {
         let tenure = self.fleet.presence().filter(|tenure| tenure.state(&self.env) != LeaseState::Expired);
-        let token = tenure.map(|tenure| tenure.epoch());
+        let token = tenure.map(|tenure| tenure.token());
         if token == self.presence.map(|presence| presence.token) {
             return;
         }

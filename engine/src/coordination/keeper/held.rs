@@ -51,7 +51,7 @@ impl<S: Store> Lease<S> {
 
     /// The fencing token. It grows with every holder. A guarded resource must refuse a lower token.
     pub fn token(&self) -> u64 {
-        self.tenure.epoch()
+        self.tenure.token()
     }
 
     /// Whether the holder may act on the lease now.
@@ -114,7 +114,7 @@ impl<S: Store> Lease<S> {
 
     /// The underlying tenure, for [`Leases`](crate::lease::Leases).
     #[doc(hidden)]
-    pub fn handle(&self) -> &Tenure {
+    pub fn tenure(&self) -> &Tenure {
         &self.tenure
     }
 

@@ -69,7 +69,7 @@ async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
     let leases = Leases::open(env.clone(), &faults, &config).await.unwrap();
     let ask = LeaseRequest::new(Resource::parse("seat:a").unwrap(), "n1:1", config.lease_ttl);
     let LeaseClaim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is free") };
-    let epoch = lease.epoch();
+    let epoch = lease.token();
     *away.lock() = true;
     env.sleep_until(lease.good_until()).await;
     assert_eq!(leases.renew(&lease).await, Ok(RenewAnswer::Lost));
@@ -77,7 +77,7 @@ async fn claim_after_a_lost_and_dropped_lease_gets_a_new_token() {
     *away.lock() = false;
     assert!(leases.get(&ask.resource).await.unwrap().is_some(), "the record is still there");
     let LeaseClaim::Held(lease) = leases.claim(&ask).await.unwrap() else { panic!("it is the same owner's") };
-    assert!(lease.epoch() > epoch);
+    assert!(lease.token() > epoch);
 }
 
 /// Slow followers can keep another write in process for longer than all rounds take.
@@ -111,7 +111,7 @@ async fn claim_while_another_write_is_in_process_waits_until_its_deadline() {
     let (told, won) = join(Box::pin(leases.claim(&terms("seat:b", "n1:1"))), later).await;
     let LeaseClaim::Held(won) = won else { panic!("the seat is free") };
     let LeaseClaim::Refused(Refusal::Held { by, epoch }) = told.unwrap() else { panic!("the rival holds it") };
-    assert_eq!((by, epoch), ("n2:1".to_owned(), Some(won.epoch())));
+    assert_eq!((by, epoch), ("n2:1".to_owned(), Some(won.token())));
     let ask = terms("seat:c", "n1:1");
     let by = leases.inner.bucket(&ask.resource).deadline();
     let unknown = leases.claim(&ask).await.unwrap_err().unknown().cloned().expect("unknown");
@@ -141,7 +141,7 @@ async fn offer_is_replaced_in_one_write_or_after_a_read_under_a_new_base() {
     let take_over = async |from: &Tenure, owner: &str| {
         let answer = leases.claim_offered(&lock_for(owner), ClaimMode::Own, from.last_version()).await.unwrap();
         let LeaseClaim::Held(lease) = answer.claim else { panic!("it was offered") };
-        assert!(answer.has_replaced && lease.epoch() > from.epoch());
+        assert!(answer.has_replaced && lease.token() > from.token());
         lease
     };
     let first = held(&leases, &lock_for("n1:1")).await;
@@ -180,7 +180,7 @@ async fn offer_from_before_a_loss_replaces_no_live_lease() {
         let waiter = if waiter_knows_new_base { open().await } else { early_waiter };
         let answer = waiter.claim_offered(&lock_for("n3:1"), ClaimMode::Own, offer).await.unwrap();
         let LeaseClaim::Refused(refusal) = answer.claim else { panic!("two holders") };
-        assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(live.epoch()) });
+        assert_eq!(refusal, Refusal::Held { by: "n2:1".into(), epoch: Some(live.token()) });
         assert!(!answer.has_replaced);
     }
 }

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 
 use super::record::decode_record;
 use super::{Budgets, ScopeKey, ScopeUsage};
-use crate::store::listing::{LIST_WITHIN, paced};
+use crate::store::listing::{LIST_TIMEOUT, paced};
 use crate::store::{Bucket, Store, operation};
 
 impl<S: Store> Budgets<S> {
@@ -96,7 +96,7 @@ impl<S: Store> Budgets<S> {
         const OP: &str = "usage";
         let bucket = self.slot.bucket().await?;
         // The keys of programs' budgets have more segments.
-        let listing = paced::list(bucket, &KeyFilter::one_segment(), bucket.env().now() + LIST_WITHIN).await;
+        let listing = paced::list(bucket, &KeyFilter::one_segment(), bucket.env().now() + LIST_TIMEOUT).await;
         let listing = listing.map_err(|unknown| unknown.during(OP, bucket.name()))?;
         let mut usages = Vec::with_capacity(listing.entries.len());
         for (key, version) in listing.entries {

@@ -15,7 +15,7 @@ use crate::failover;
 use crate::store::Store;
 
 /// How long a process goes on with a charge that has no result: as long as the ledger keeps its id by default.
-pub const SETTLE_WITHIN: Duration = coordproto::slot::days(7);
+pub const SETTLE_TIMEOUT: Duration = coordproto::slot::days(7);
 
 /// Runs `work` to its end, even if the caller drops the future. A result that no caller takes is dropped.
 ///
@@ -51,7 +51,7 @@ impl<S: Store> Budgets<S> {
         if self.program.is_none() {
             return outliving(env, work).await;
         }
-        let work = failover::wait_until(Some(env.now() + SETTLE_WITHIN), work);
+        let work = failover::wait_until(Some(env.now() + SETTLE_TIMEOUT), work);
         let waited = env.within(failover::deadline(env.now() + CHARGE_TIMEOUT), outliving(env, work)).await;
         waited.unwrap_or(Err(Cause::Timeout))
     }

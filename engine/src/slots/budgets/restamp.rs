@@ -12,7 +12,7 @@ use futures_util::stream::{self, StreamExt, TryStreamExt};
 use jiff::Timestamp;
 
 use super::Budgets;
-use crate::store::listing::{LIST_WITHIN, paced};
+use crate::store::listing::{LIST_TIMEOUT, paced};
 use crate::store::{Bucket, ExpectedRevision, Store, WriteContent, bulk, operation};
 
 const WRITES_AT_ONCE: usize = 64;
@@ -32,7 +32,7 @@ impl<S: Store> Budgets<S> {
             let is_wrong_time = |time: Timestamp| time.duration_since(wrong_time).unsigned_abs() < FAR;
             // This listing only tells the leader's time.
             let listing =
-                paced::list(bucket, &KeyFilter::only(&self.org().key), bucket.env().now() + LIST_WITHIN).await?;
+                paced::list(bucket, &KeyFilter::only(&self.org().key), bucket.env().now() + LIST_TIMEOUT).await?;
             if is_wrong_time(listing.clock) {
                 return Ok(false);
             }

@@ -191,7 +191,7 @@ async fn node_whose_clock_jumps_ahead_forgets_no_batch() {
     }
     // The store's clock does not follow.
     env.set_forward(Duration::from_secs(365 * 86_400));
-    let writer = nodes.iter().find(|node| node.counts_for_others()).unwrap();
+    let writer = nodes.iter().find(|node| node.writes_for_others()).unwrap();
     for _ in 0..3 {
         assert_eq!(charge(writer, "a", 1).await.unwrap().gate, ChargeDecision::Admitted);
     }
@@ -210,8 +210,8 @@ async fn charge_whose_reply_is_lost_over_midnight_counts_on_its_seat_too() {
     for _ in 0..20 {
         join_all(nodes.iter().map(|(node, _)| charge(node, "a", 1))).await;
     }
-    let (writer, _) = nodes.iter().find(|(node, _)| node.counts_for_others()).unwrap();
-    let (sender, link) = nodes.iter().find(|(node, _)| !node.counts_for_others()).unwrap();
+    let (writer, _) = nodes.iter().find(|(node, _)| node.writes_for_others()).unwrap();
+    let (sender, link) = nodes.iter().find(|(node, _)| !node.writes_for_others()).unwrap();
     link.choose(|call| if call.verb == BucketVerb::Ask { Fault::DropReply } else { Fault::None });
     let next_day = async {
         env.sleep(Duration::from_millis(60)).await;
@@ -243,7 +243,7 @@ async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {
         join_all(nodes.iter().map(|(node, _)| charge(node, "a", 1))).await;
     }
     let first = names(&busy).await.counter;
-    let frozen = nodes.iter().position(|(node, _)| node.counts_for_others()).expect("one of them counts");
+    let frozen = nodes.iter().position(|(node, _)| node.writes_for_others()).expect("one of them counts");
     nodes[frozen].1.choose(|_| Fault::Delay(Duration::from_secs(60)));
     let old_build = async {
         for _ in 0..100 {

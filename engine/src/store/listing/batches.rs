@@ -249,7 +249,7 @@ pub(super) async fn request_fresh<B: Bucket>(
 mod tests {
     use super::*;
     use crate::store::faulty::{BucketVerb, Fault};
-    use crate::store::listing::LIST_WITHIN;
+    use crate::store::listing::LIST_TIMEOUT;
     use crate::store::scripted::ScriptedBucket;
 
     #[tokio::test(start_paused = true)]
@@ -257,10 +257,10 @@ mod tests {
         let b = ScriptedBucket::new().await;
         let names = vec!["k"; BATCH_KEYS * 12];
         let env = b.faulty.env();
-        for (delay, round_trips) in [(SLOW_BATCH_TIME / 2, 3), (SLOW_BATCH_TIME * 2, 9), (LIST_WITHIN * 3 / 10, 3)] {
-            b.inject(BucketVerb::Copy, [Fault::Delay(delay); 12]);
+        for (delay, round_trips) in [(SLOW_BATCH_TIME / 2, 3), (SLOW_BATCH_TIME * 2, 9), (LIST_TIMEOUT * 3 / 10, 3)] {
+            b.inject(BucketVerb::ReadBatch, [Fault::Delay(delay); 12]);
             let began = env.now();
-            read_batches(&b.faulty, &names, RequiredFreshness::Sequence(0), began + LIST_WITHIN).await.unwrap();
+            read_batches(&b.faulty, &names, RequiredFreshness::Sequence(0), began + LIST_TIMEOUT).await.unwrap();
             assert_eq!(env.now().since(began), delay * round_trips);
         }
     }

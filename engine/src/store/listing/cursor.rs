@@ -11,7 +11,7 @@ use coordproto::answer::{Cause, Unknown};
 use coordproto::key::Key;
 use coordproto::listing::{KeyVersion, PageCursor, StreamHead, StreamOrigin, StreamTail};
 
-use super::LIST_WITHIN;
+use super::LIST_TIMEOUT;
 use crate::env::Instant;
 use crate::store::{Bucket, KeyScan, back_off};
 
@@ -132,7 +132,7 @@ async fn follow_to_barrier<B: Bucket>(
     cursor: &mut PageCursor,
     entries: &mut Vec<(Key, KeyVersion)>,
 ) -> Result<(), Unknown> {
-    let mut scan = bucket.scan_after(cursor.after, bucket.env().now() + LIST_WITHIN).await?;
+    let mut scan = bucket.scan_after(cursor.after, bucket.env().now() + LIST_TIMEOUT).await?;
     let by = bucket.deadline();
     while bucket.env().now() < by {
         let barrier = bucket.barrier(by).await?.revision;
@@ -207,7 +207,7 @@ impl KeptCursor {
                 take(key, version);
             }
         };
-        bucket.first_pages(&mut take_page, bucket.env().now() + LIST_WITHIN).await;
+        bucket.first_pages(&mut take_page, bucket.env().now() + LIST_TIMEOUT).await;
     }
 
     /// Gives each later record to `take`, up to a new barrier. After an error or a cancellation, the next call continues.

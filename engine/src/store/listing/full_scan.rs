@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Unknown};
 use coordproto::key::KeyFilter;
-use coordproto::listing::{BucketMirror, KEYS_MAX, KeyIndex, StreamState, is_drained, live, prove};
+use coordproto::listing::{BucketMirror, KEYS_MAX, KeyIndex, StreamState, live, prefers_full_scan, prove};
 use futures_util::future::try_join;
 use parking_lot::Mutex;
 
@@ -75,7 +75,7 @@ impl FullScanPolicy {
     /// Records a listing: `filter` selected `keys` keys in a bucket of `records` records, in the time `took`.
     pub(super) fn record_listing(&self, filter: &KeyFilter, keys: u64, records: u64, took: Duration) {
         let mut filters = self.0.lock();
-        if !is_drained(keys, records) {
+        if !prefers_full_scan(keys, records) {
             filters.remove(filter.as_str());
         } else if let Some(history) = filters.get_mut(filter.as_str()) {
             history.listing_time = took;
@@ -126,7 +126,7 @@ pub(super) async fn estimate_class_size<B: Bucket>(request: &ListRequest<'_, B>)
     let ListRequest { bucket, filter, by, .. } = *request;
     let env = bucket.env();
     let records = bucket.notes().records();
-    let is_large_enough = is_drained(records.min(KEYS_MAX), 0);
+    let is_large_enough = prefers_full_scan(records.min(KEYS_MAX), 0);
     if !is_large_enough {
         return;
     }

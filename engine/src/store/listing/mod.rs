@@ -40,7 +40,7 @@ use crate::env::Instant;
 use crate::priority::Priority;
 
 /// The deadline of a listing whose caller sets none.
-pub const LIST_WITHIN: Duration = Duration::from_secs(10);
+pub const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Extra time for the last request. It ends within milliseconds of its deadline, with a better error than a timeout.
 const DEADLINE_GRACE: Duration = Duration::from_millis(20);

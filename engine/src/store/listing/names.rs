@@ -13,7 +13,7 @@ use coordproto::key::{Key, KeyFilter};
 use coordproto::listing::KeyVersion;
 use parking_lot::Mutex;
 
-use super::LIST_WITHIN;
+use super::LIST_TIMEOUT;
 use super::cursor::KeptCursor;
 use crate::env::Instant;
 use crate::store::Bucket;
@@ -67,7 +67,7 @@ pub async fn page<B: Bucket>(
     after: &str,
     limit: usize,
 ) -> Result<NamePage, Unknown> {
-    let by = bucket.env().now() + LIST_WITHIN;
+    let by = bucket.env().now() + LIST_TIMEOUT;
     let class = match update_kept_names(bucket, filter, name_of, by).await? {
         Some(class) => class,
         None => read_names_from_index(bucket, filter, name_of, by).await?,

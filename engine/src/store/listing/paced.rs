@@ -115,11 +115,11 @@ mod tests {
         let b = ScriptedBucket::with_replicas(replicas).await;
         let keys = PACED_BATCH_KEYS * 6;
         fill(&b, keys).await;
-        b.inject(BucketVerb::Copy, faults);
+        b.inject(BucketVerb::ReadBatch, faults);
         let began = b.raw.env().now();
         let listing = list(&b.faulty, &KeyFilter::every(), began + Duration::from_secs(10)).await.unwrap();
         assert_eq!(listing.entries.len(), keys);
-        let requests = b.calls.lock().iter().filter(|verb| **verb == BucketVerb::Copy).count();
+        let requests = b.calls.lock().iter().filter(|verb| **verb == BucketVerb::ReadBatch).count();
         (requests, b.raw.env().now().since(began))
     }
 
@@ -142,7 +142,7 @@ mod tests {
             list(&b.faulty, &KeyFilter::every(), b.raw.env().now() + second).await.map(|all| all.entries.len() as u64)
         };
         delayed(BucketVerb::Index).await.unwrap_err();
-        assert_eq!(delayed(BucketVerb::Copy).await, Ok(KEYS_PER_EXTRA_SECOND * 2));
+        assert_eq!(delayed(BucketVerb::ReadBatch).await, Ok(KEYS_PER_EXTRA_SECOND * 2));
     }
 
     #[tokio::test(start_paused = true)]
@@ -164,7 +164,7 @@ mod tests {
             (b.calls.lock().len(), b.raw.env().now().since(began))
         };
         listed().await;
-        b.inject(BucketVerb::Drain, [Fault::Delay(delay); 6]);
+        b.inject(BucketVerb::FullScan, [Fault::Delay(delay); 6]);
         assert_eq!(listed().await, (1 + 6, delay * (6 + 5)), "a head, six tails and five pauses");
         assert_eq!(listed().await, (1, Duration::ZERO));
     }

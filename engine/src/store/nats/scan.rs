@@ -11,12 +11,12 @@ use crate::jetstream;
 use crate::store::{KeyScan, ScannedRecord};
 
 /// A scan of a [`NatsBucket`].
-pub struct NatsPass {
+pub struct NatsScan {
     pub(super) bucket: NatsBucket,
     pub(super) scan: jetstream::ConsumerScan,
 }
 
-impl KeyScan for NatsPass {
+impl KeyScan for NatsScan {
     fn to_deliver(&self) -> u64 {
         self.scan.to_deliver()
     }

@@ -136,7 +136,7 @@ impl Worker {
             let deliver = format!("_INBOX.{name}");
             // The broker delivers only to a subscription of exactly this subject.
             client.queue(format_args!("SUB {deliver} 2\r\n"));
-            let config = ConsumerConfig::pass(name.clone(), deliver.clone(), &filter, INACTIVE_THRESHOLD);
+            let config = ConsumerConfig::key_scan(name.clone(), deliver.clone(), &filter, INACTIVE_THRESHOLD);
             let subject = format!("$JS.API.CONSUMER.CREATE.{stream}.{name}.{filter}");
             client.send(CREATE, subject, "", &requests::consumer_create(stream, &config));
             let mut delivered = 0;

@@ -21,7 +21,7 @@ use crate::scenarios::peers_args::SEAT_TTL_FACTOR;
 const RECORDS: &str = "record.";
 
 /// How long a listing of the plain records may take.
-const LIST_WITHIN: Duration = Duration::from_secs(30);
+const LIST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The engine, with one connection for each node. With bound seats, each node also has its presence.
 #[derive(Clone)]
@@ -168,7 +168,7 @@ impl Records for EngineRecords {
 
     async fn list(reader: &NatsBucket) -> Result<Listing, Failed> {
         let class = KeyFilter::below(&Key::parse(RECORDS.trim_end_matches('.')).map_err(failed)?);
-        Box::pin(reader.list(&class, &ReadConsistency::Leader, reader.env().now() + LIST_WITHIN)).await.map_err(failed)
+        Box::pin(reader.list(&class, &ReadConsistency::Leader, reader.env().now() + LIST_TIMEOUT)).await.map_err(failed)
     }
 
     fn entries(listing: &Listing) -> impl Iterator<Item = (&[u8], &[u8])> {

@@ -28,7 +28,7 @@ const REPEAT_AFTER: Duration = Duration::from_millis(50);
 /// The TTL of the clients' lease. It is shorter than an election, so that the lease also expires.
 const TTL_MS: u64 = 4000;
 /// How long a node that lives may take to settle a charge, once the fleet is whole.
-const SETTLE_WITHIN: Duration = Duration::from_secs(60);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Trial<'_> {
     /// Runs the clients until the load is over: for each node a holder and a charger, which begin their requests there.
@@ -150,7 +150,7 @@ impl Trial<'_> {
     pub(super) async fn settle_charges(&self) {
         let env = &self.chaos.run.env;
         let ended = Vec::from_iter(self.cluster.ends.lock().iter().map(|end| end.process.clone()));
-        let by = env.now() + SETTLE_WITHIN;
+        let by = env.now() + SETTLE_TIMEOUT;
         for charge in &mut self.receipts.lock().charges {
             charge.may_stay_open = ended.iter().any(|process| charge.processes.contains(process));
         }

@@ -123,7 +123,7 @@ impl ClaimRace {
             let right = match &winner {
                 // After its own bound, the lease may have expired.
                 Some(lease) => {
-                    run.env.now() >= lease.good_until() || holder == Some((lease.owner().to_owned(), lease.epoch()))
+                    run.env.now() >= lease.good_until() || holder == Some((lease.owner().to_owned(), lease.token()))
                 }
                 // An unknown claim may hold the seat until it is released. Without unknown claims there must be a winner.
                 None => unknown > 0,

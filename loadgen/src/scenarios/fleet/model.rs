@@ -52,7 +52,7 @@ struct ModelTenure {
 
 impl ModelTenure {
     fn is_of(&self, lease: &Tenure) -> bool {
-        self.epoch == lease.epoch() && *self.owner == *lease.owner()
+        self.epoch == lease.token() && *self.owner == *lease.owner()
     }
 
     fn overlaps(&self, other: &ModelTenure) -> bool {
@@ -90,7 +90,7 @@ impl Model {
         let mut resources = self.resources.lock();
         let anomalies = &mut *self.found.lock();
         let account = resources.entry(lease.resource().name().into()).or_default();
-        let epoch = lease.epoch();
+        let epoch = lease.token();
         let until = lease.good_until();
         let index = match account.of(lease) {
             // A repeated claim by the holder extends its tenure, unless that has ended.

@@ -249,7 +249,7 @@ async fn a_reading_that_hangs_holds_back_no_renewal() {
     let renewed: Arc<Mutex<Vec<u128>>> = Arc::default();
     let log = renewed.clone();
     let hanging = move |call: &BucketCall<'_>| match (clock.now().since(start).as_millis(), call.verb) {
-        (_, BucketVerb::Copy) if call.about.starts_with("node") => Fault::Delay(S * 60),
+        (_, BucketVerb::ReadBatch) if call.about.starts_with("node") => Fault::Delay(S * 60),
         // The burst of the node that beats at 20 s, and not its presence.
         (20_000..20_100, BucketVerb::Put) if call.about.starts_with("seat.s") => Fault::DropRequest,
         (now @ 20_100..35_000, BucketVerb::Put) if call.about.starts_with("seat.s") => {
@@ -277,7 +277,7 @@ async fn a_node_has_one_reading_at_a_time() {
     let read: Arc<Mutex<Vec<Duration>>> = Arc::default();
     let log = read.clone();
     let hanging = move |call: &BucketCall<'_>| {
-        if call.verb == BucketVerb::Copy && call.about.starts_with("node") {
+        if call.verb == BucketVerb::ReadBatch && call.about.starts_with("node") {
             log.lock().push(clock.now().since(start));
             return Fault::Delay(S * 60);
         }

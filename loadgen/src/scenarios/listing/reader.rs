@@ -7,7 +7,7 @@ use coordproto::answer::Unknown;
 use coordproto::key::{Key, KeyClass, KeyFilter};
 use coordproto::listing::KeyVersion;
 use engine::env::Instant;
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{Bucket, KeyScan, ReadConsistency, ScanValues, Store};
 
 use super::{Account, BACK_OFF, Client, ListingArgs, Strategy, Tally};
@@ -89,7 +89,7 @@ impl<S: Store> Reader<S> {
         };
         counting.take();
         let began = run.env.now();
-        let by = began + LIST_WITHIN;
+        let by = began + LIST_TIMEOUT;
         let listing = async {
             match &certified {
                 Some(certified) => Ok(bucket.list(&filter, certified, by).await?.entries),

@@ -199,7 +199,7 @@ async fn a_way_that_is_never_answered_fails_the_run() {
     for (verb, unknown, answered) in [
         // Every certified listing reads the index.
         (BucketVerb::Index, &["listing/leader", "listing/quorum"][..], [0, 0, 300]),
-        (BucketVerb::Copy, &["listing/quorum"], [300, 0, 300]),
+        (BucketVerb::ReadBatch, &["listing/quorum"], [300, 0, 300]),
         (BucketVerb::KeyScan, &["listing/naive"], [300, 300, 0]),
         (BucketVerb::Put, &["barrier"], [300, 0, 300]),
     ] {
@@ -248,7 +248,7 @@ async fn what_a_drain_hides_is_found_too() {
         let drained = std::sync::Arc::new(std::sync::atomic::AtomicU64::new(0));
         let counted = drained.clone();
         let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call: &BucketCall<'_>| {
-            counted.fetch_add(u64::from(call.verb == BucketVerb::Drain), std::sync::atomic::Ordering::Relaxed);
+            counted.fetch_add(u64::from(call.verb == BucketVerb::FullScan), std::sync::atomic::Ordering::Relaxed);
             Fault::None
         });
         let args = ("--keys 1100 --churned 0 --count 20 --readers 1", 60);

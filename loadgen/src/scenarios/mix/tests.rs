@@ -28,7 +28,12 @@ async fn run<St: Store>(env: &Env, store: St, interrupt: impl Future<Output = ()
     // Few busy seats, so that every operation reaches them.
     let args: MixArgs = parse("--seats 60 --turns 1/20s").unwrap();
     let mix = Mix::new(args, crate::harness::run::tests::run(env, &Mix::ops(), S * 75));
-    let nodes = first_then_all(mix.args.nodes(), async |node| mix.connect(node, store.clone()).await).await.unwrap();
+    // A store with random faults can also fail an opening, and the tests are about the load after it.
+    let connect = async |node| match mix.connect(node, store.clone()).await {
+        Err(_unlucky) => mix.connect(node, store.clone()).await,
+        connected => connected,
+    };
+    let nodes = first_then_all(mix.args.nodes(), connect).await.unwrap();
     let ended = mix.run.until(mix.load(nodes), interrupt).await;
     (mix, ended)
 }

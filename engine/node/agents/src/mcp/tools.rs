@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crewlet_state::applied::Applied;
 use jiff::Timestamp;
-use mcp_client::{Client, LIST_WITHIN, START_WITHIN, Tool};
+use mcp_client::{Client, LIST_TIMEOUT, START_WITHIN, Tool};
 use tokio::sync::watch;
 
 use super::spec::Spec;
@@ -105,7 +105,7 @@ impl Servers {
         let is_listed = |started: &StartedClient| is_current(&started.client);
         let listed = async { drop(clients.wait_for(|clients| clients.get(row).is_none_or(is_listed)).await) };
         // A slow list leaves the turn with the earlier one.
-        let _late = env.within(env.now() + LIST_WITHIN, listed).await;
+        let _late = env.within(env.now() + LIST_TIMEOUT, listed).await;
         self.started(row).await
     }
 

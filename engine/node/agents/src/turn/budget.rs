@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
 use coordproto::window::Windows;
-use crewlet_state::fleet_store::{FleetStore, SETTLE_WITHIN};
+use crewlet_state::fleet_store::{FleetStore, SETTLE_TIMEOUT};
 use engine::env::{Env, Instant};
 use engine::slots::budgets::{Caps, FailsClosed, Reservation, Round};
 use engine::{failover, tasks};
@@ -112,12 +112,12 @@ impl TurnBudget<'_> {
         let sent = self.env.now();
         let charge = async move { fleet_store.budgets().charge(&seat, tokens, &windows, &caps, now).await };
         let mut pending =
-            PendingCharge(Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), charge))));
+            PendingCharge(Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_TIMEOUT), charge))));
         let mut charge = pending.wait(self.env, self.fleet_store.allow_for_distance(SLOW_CHARGE_TIME, 6)).await;
         if charge.is_none() {
             // The other turns of this node must check the store from now on, and not only after the timeout.
             self.unanswered.note(self.seat, false, self.env.now());
-            charge = pending.wait(self.env, failover::OVER_WITHIN).await;
+            charge = pending.wait(self.env, failover::ELECTION_TIMEOUT).await;
         }
         let charge = charge.unwrap_or_else(|| Err(Unknown::in_flight("charge", self.seat, Cause::Timeout).into()));
         let round = charge.fails_closed().map_err(|error| waits(Reason::Store, error))?;
@@ -201,7 +201,7 @@ impl Drop for PossiblyBilled<'_> {
         let fleet_store = self.budget.fleet_store.clone();
         let windows = Windows::at(fleet_store.time(self.budget.env), &self.budget.company.time_zone);
         // The tokens are spent, also if the turn has ended.
-        tasks::detach(failover::wait_until(Some(self.budget.env.now() + SETTLE_WITHIN), async move {
+        tasks::detach(failover::wait_until(Some(self.budget.env.now() + SETTLE_TIMEOUT), async move {
             let charged = match windows {
                 Ok(windows) => {
                     let charged = fleet_store.budgets().post_charge(&seat, tokens, &windows).await;

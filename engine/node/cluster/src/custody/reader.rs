@@ -14,7 +14,7 @@ use super::peers::{Peer, wrong_reply};
 use super::{CUSTODY, Events, ROLE, from_wire, to_wire};
 
 /// How long a peer may take for a listing.
-const LIST_WITHIN: Duration = Duration::from_secs(5);
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A page of events.
 #[derive(Debug)]
@@ -145,7 +145,7 @@ impl Events {
     }
 
     async fn events_of(&self, node: &str, question: &Question) -> Result<(Vec<Event>, bool), String> {
-        match self.ask(CUSTODY, node, question, LIST_WITHIN).await? {
+        match self.ask(CUSTODY, node, question, LIST_TIMEOUT).await? {
             Reply::Events { events, is_complete } => Ok((events.into_iter().map(from_wire).collect(), is_complete)),
             _ => Err(wrong_reply(node)),
         }

@@ -1,7 +1,7 @@
 //! Each node sends the name of its process once a round. A node that hears another one need not ask about it.
 //!
 //! A message crosses one route at most, so hearing a member proves the link. Uses the fleet's broadcast. Tests:
-//! `engine/node/tests/node/faults.rs`, and the count of requests in `seats/tests/rest.rs`.
+//! `engine/node/tests/node/faults.rs`, and the count of requests in `engine/node/src/tests/seats/rest.rs`.
 
 use std::collections::BTreeMap;
 use std::future::pending;

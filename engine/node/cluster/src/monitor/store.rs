@@ -1,6 +1,6 @@
 //! One round of questions to the fleet's store, as any client may ask them. An external NATS allows no others.
 //!
-//! Uses [`crewlet_state::fleet_store`], `nodes` and `roles`. Tests: `engine/node/tests/node/faults.rs`, `seats/tests/rest.rs`.
+//! Uses [`crewlet_state::fleet_store`], `nodes` and `roles`. Tests: `engine/node/tests/node/faults.rs`, `engine/node/src/tests/seats/rest.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

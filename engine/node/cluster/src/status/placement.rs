@@ -1,6 +1,6 @@
 //! Says which nodes may hold a seat, and which rule decided.
 //!
-//! Uses [`coordproto::placement`]. Tests: `control/tests/placement.rs`, `control/tests/scale.rs`.
+//! Uses [`coordproto::placement`]. Tests: `engine/node/src/control/tests/placement.rs`, `engine/node/src/control/tests/scale.rs`.
 
 use std::collections::{BTreeMap, HashSet};
 

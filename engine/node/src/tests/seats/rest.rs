@@ -70,7 +70,7 @@ async fn start_gauges(fleet: &Fleet, fleet_store: &FleetStore, posture: watch::R
 
 /// A scan creates and deletes a consumer.
 fn requests(calls: RequestCounts) -> u64 {
-    calls.total() + calls.pass
+    calls.total() + calls.key_scans
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,6 +1,6 @@
 //! Whether this node may have missed the message about an activation.
 //!
-//! Turns ask, and the control plane answers with a poll: see `control/confirm.rs`. Tests: `control/tests/confirm.rs`.
+//! Turns ask, and the control plane answers with a poll: see `engine/node/src/control/confirm.rs`. Tests: `engine/node/src/control/tests/confirm.rs`.
 
 use std::fmt;
 

@@ -1,6 +1,6 @@
 //! What the event log says about revisions: how each node's applies ended, and which revisions were undone.
 //!
-//! Uses `owner`. Tests: `control/tests/fate.rs`.
+//! Uses `owner`. Tests: `engine/node/src/control/tests/fate.rs`.
 
 use jiff::Timestamp;
 use rusqlite::{Row, named_params};

@@ -1,6 +1,6 @@
 //! Keeps a sender's text apart from the notes that the node writes for the model, in the same message.
 //!
-//! Uses nothing. Tests: in this file, and `turn/tests/memory.rs`.
+//! Uses nothing. Tests: in this file, and `engine/node/agents/src/turn/tests/memory.rs`.
 
 use std::borrow::Cow;
 

@@ -1,6 +1,6 @@
 //! Puts a delivery into a seat's inbox, and finds it later. Any node can do both.
 //!
-//! Uses the slots `inbox` and `ledger`. Tests: `inbox/tests.rs` and `inbox/tests/outcomes.rs`.
+//! Uses the slots `inbox` and `ledger`. Tests: `engine/node/agents/src/inbox/tests.rs` and `engine/node/agents/src/inbox/tests/outcomes.rs`.
 
 use coordproto::answer::Error;
 use engine::failover;

@@ -13,7 +13,7 @@ use coordproto::key::Key;
 use coordproto::slot::HISTORIES;
 use engine::slots::BucketSettings;
 use engine::slots::table::{Row, Table};
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::listing::names::{self, NamePage};
 use engine::store::{Bucket, KeyScan, OpenError, ScanValues, Store, operation};
 use nodeproto::record::history::History;
@@ -87,7 +87,7 @@ impl<S: Store> Histories<S> {
     pub async fn trim(&self, most: u64) -> Result<u64, Unknown> {
         operation::list(self.slot_bucket(), async {
             let filter = History::conversations();
-            let by = self.bucket.env().now() + LIST_WITHIN;
+            let by = self.bucket.env().now() + LIST_TIMEOUT;
             let state = self.bucket.stream_state(by).await?;
             if state.records <= most {
                 return Ok(0);

@@ -26,7 +26,7 @@ use engine::env::Instant;
 use engine::slots::BucketSettings;
 use engine::slots::table::{CreateAnswer, Row, Table};
 use engine::store::create::create;
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::replace::purge_revision;
 use engine::store::{Bucket, KeyScan, OpenError, ScanValues, SlotBucket, Store, check_size, operation, sealing};
 use futures_util::stream::{self, StreamExt, TryStreamExt};
@@ -259,7 +259,7 @@ impl<S: Store> Inbox<S> {
         after: u64,
         limit: usize,
     ) -> Result<Vec<(Key, Row)>, Unknown> {
-        let by = self.bucket.env().now() + LIST_WITHIN;
+        let by = self.bucket.env().now() + LIST_TIMEOUT;
         let found = match self.bucket.index(filter, by).await {
             Ok(index) if index.is_empty() => return Ok(Vec::new()),
             Ok(index) if index.len() <= limit => self.read_in_parts(filter, &index, by).await,

@@ -1,4 +1,4 @@
-//! Hides secrets in texts that people read. Tests: in this file, and `mcp/spec.rs`.
+//! Hides secrets in texts that people read. Tests: in this file, and `engine/node/agents/src/mcp/spec.rs`.
 
 use zeroize::Zeroizing;
 

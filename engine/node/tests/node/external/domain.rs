@@ -59,13 +59,13 @@ async fn writes_reads_direct_gets_and_consumers_cross_the_leaf() {
     };
     assert_eq!(got.records.iter().map(|record| &*record.subject).collect::<Vec<_>>(), [subject(3), subject(4)]);
 
-    let mut scan = link.pass("KV_b", "$KV.b.>", ScanValues::With, by).await.unwrap();
+    let mut scan = link.scan_keys("KV_b", "$KV.b.>", ScanValues::With, by).await.unwrap();
     for n in 1..=RECORDS {
         assert_eq!(&*scan.next(by).await.unwrap().record.subject, subject(n));
     }
     scan.end(by).await.unwrap();
     let mut pulled = Vec::new();
-    let scan = link.drain("KV_b", ">", by, |record| pulled.push(record.subject.to_string())).await.unwrap();
+    let scan = link.scan_all("KV_b", ">", by, |record| pulled.push(record.subject.to_string())).await.unwrap();
     scan.end(by).await.unwrap();
     assert_eq!(pulled, (1..=RECORDS).map(subject).collect::<Vec<_>>());
     assert_eq!(link.purge("KV_b", &subject(1), None, by).await.unwrap(), 1);

@@ -26,7 +26,7 @@ async fn work(link: &Jetstream, worker: usize, rounds: &Cell<u64>, ends: &Cell<b
         assert_eq!(link.last("KV_b", &subject, last, by).await.unwrap().unwrap().revision, last);
         assert!(matches!(link.last_many("KV_b", &[&subject], by).await.unwrap(), BatchGet::Snapshot(_)));
         if worker.is_multiple_of(4) {
-            let mut scan = link.pass("KV_b", &subject, ScanValues::With, by).await.unwrap();
+            let mut scan = link.scan_keys("KV_b", &subject, ScanValues::With, by).await.unwrap();
             assert_eq!(scan.next(by).await.unwrap().record.revision, last);
             scan.end(by).await.unwrap();
         }

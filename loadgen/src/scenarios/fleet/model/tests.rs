@@ -161,7 +161,7 @@ async fn a_grant_after_the_former_holders_bound_is_right() {
     world.granted(&first);
     world.pass(TTL).await;
     let second = world.claim(&store, "seat:a", "second").await;
-    assert!(first.epoch() < second.epoch());
+    assert!(first.token() < second.token());
     world.granted(&second);
     world.found(Anomalies::default());
 }
@@ -208,7 +208,7 @@ async fn a_claim_of_what_is_held_by_the_claimer_is_right() {
     world.granted(&lease);
     world.pass(S).await;
     let again = world.claim(&store, "seat:a", "owner").await;
-    assert_eq!(again.epoch(), lease.epoch());
+    assert_eq!(again.token(), lease.token());
     world.granted(&again);
     assert_eq!(world.model.good_until("seat:a"), Some(again.good_until()));
     // Renewals were applied without an answer: the known bound passed, but the record exists.
@@ -217,7 +217,7 @@ async fn a_claim_of_what_is_held_by_the_claimer_is_right() {
     renewed(&store, &mut unheard).await;
     world.pass(S * 2).await;
     let third = world.claim(&store, "seat:a", "owner").await;
-    assert_eq!(third.epoch(), lease.epoch());
+    assert_eq!(third.token(), lease.token());
     world.granted(&third);
     world.found(Anomalies::default());
 }

@@ -42,7 +42,7 @@ async fn only_delivery_is_read_beside_the_ledger_and_the_pause_unless_another_ca
     let (env, reads) = (fleet.env.clone(), Arc::new(Mutex::new(Vec::new())));
     let noted = reads.clone();
     fleet.store.choose(move |call| {
-        if !matches!(call.verb, BucketVerb::Copy | BucketVerb::Read) || call.about.starts_with("failed.") {
+        if !matches!(call.verb, BucketVerb::ReadBatch | BucketVerb::Read) || call.about.starts_with("failed.") {
             return Fault::None;
         }
         noted.lock().push((env.now(), call.bucket.to_owned()));
@@ -64,7 +64,7 @@ async fn only_delivery_is_read_beside_the_ledger_and_the_pause_unless_another_ca
 #[tokio::test(start_paused = true)]
 async fn ledger_is_asked_again_after_a_slow_read_of_the_delivery() {
     let (fleet, _working) = resting().await;
-    let _slow = count(&fleet, BucketVerb::Copy, Fault::Delay(Duration::from_secs(2)));
+    let _slow = count(&fleet, BucketVerb::ReadBatch, Fault::Delay(Duration::from_secs(2)));
     fleet.send(&["a"]).await;
     fleet.env.sleep(Duration::from_secs(1)).await;
     let dropped = Outcome::new(outcome::End::Dropped, fleet.env.wall());
@@ -77,7 +77,7 @@ async fn ledger_is_asked_again_after_a_slow_read_of_the_delivery() {
 async fn announced_delivery_that_a_replica_lacks_is_read_through_the_leader() {
     let (fleet, _working) = resting().await;
     // Each stale copy repeats the first one, which has the worked delivery and lacks the next.
-    let _stale = count(&fleet, BucketVerb::Copy, Fault::Stale);
+    let _stale = count(&fleet, BucketVerb::ReadBatch, Fault::Stale);
     fleet.send(&["a"]).await;
     fleet.until("a is worked", async || fleet.is_empty().await).await;
     fleet.send(&["b"]).await;

@@ -1,4 +1,4 @@
-//! The event `turn_trigger_skipped`. `webhooks.rs` has that of a repeated webhook, and `turn/tests` that of a dead letter.
+//! The event `turn_trigger_skipped`. `engine/node/src/tests/inbox/webhooks.rs` has that of a repeated webhook, and `turn/tests` that of a dead letter.
 
 use super::*;
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use coordproto::answer::{Cause, Error, Unknown};
-use crewlet_state::fleet_store::SETTLE_WITHIN;
+use crewlet_state::fleet_store::SETTLE_TIMEOUT;
 use engine::slots::budgets::{NoRoom, Shortage, Terms};
 use engine::{failover, tasks};
 use futures_util::future::{BoxFuture, FutureExt};
@@ -53,8 +53,8 @@ impl TurnBudget<'_> {
         self.settle(0).await?;
         let (windows, now) = self.windows()?;
         let reserve = self.fleet_store.budgets().reserve(&terms, &windows, now);
-        let reserve = Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), reserve));
-        let reserved = self.env.within(self.env.now() + failover::OVER_WITHIN, reserve).await;
+        let reserve = Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_TIMEOUT), reserve));
+        let reserved = self.env.within(self.env.now() + failover::ELECTION_TIMEOUT, reserve).await;
         match reserved.map_err(|_| self.timeout_error("reserve"))?? {
             Ok(reservation) => *self.reservation.lock() = Some(reservation),
             Err(NoRoom { shortage: Shortage::Spent, mut refused, tokens, .. }) => {
@@ -69,7 +69,7 @@ impl TurnBudget<'_> {
 
     pub(super) async fn settle(&self, tokens: u64) -> Result<(), AttemptStop> {
         let Some(settlement) = self.settlement(tokens) else { return Ok(()) };
-        match PendingCharge(Some(settlement)).wait(self.env, failover::OVER_WITHIN).await {
+        match PendingCharge(Some(settlement)).wait(self.env, failover::ELECTION_TIMEOUT).await {
             Some(settled) => Ok(settled?),
             None => Err(self.timeout_error("settle").into()),
         }
@@ -88,7 +88,7 @@ impl TurnBudget<'_> {
         let now = self.fleet_store.time(self.env);
         let windows = coordproto::window::Windows::at(now, &self.company.time_zone);
         let settle = async move { fleet_store.budgets().settle(reservation, tokens, &windows?, now).await };
-        Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_WITHIN), settle)))
+        Some(Box::pin(failover::wait_until(Some(self.env.now() + SETTLE_TIMEOUT), settle)))
     }
 
     fn timeout_error(&self, op: &'static str) -> Error {

@@ -1,7 +1,7 @@
 //! The answer to an ask: the channel allows it, the asker's inbox gets it, and the channel closes.
 //!
 //! The answer is the stored outcome of the asked seat's last turn on that ask, so every node sends the same one.
-//! Uses the slots `channels`, `inbox` and `ledger`. Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
+//! Uses the slots `channels`, `inbox` and `ledger`. Tests: `channels/tests.rs` and `engine/node/agents/src/turn/tests/asks.rs`.
 
 use coordproto::answer::Error;
 use coordproto::record::channel::Channel;

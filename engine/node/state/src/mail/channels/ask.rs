@@ -1,7 +1,7 @@
 //! One call of the tool `ask_seat`: a number in the chain, the channel, the delivery, and then the open work.
 //!
 //! A repeated call finds the steps that an earlier attempt took. Uses the slots `channels` and `inbox`.
-//! Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
+//! Tests: `channels/tests.rs` and `engine/node/agents/src/turn/tests/asks.rs`.
 
 use coordproto::answer::Error;
 use coordproto::record::channel::Channel;

@@ -1,7 +1,7 @@
 //! The maintenance duty's part: it ends the asks that no seat will answer, and deletes old chains.
 //! A restore leaves it the answers that a backup may lack.
 //!
-//! Uses [`super::answer`] and the slot `channels`. Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
+//! Uses [`super::answer`] and the slot `channels`. Tests: `channels/tests.rs` and `engine/node/agents/src/turn/tests/asks.rs`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

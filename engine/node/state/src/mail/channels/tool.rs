@@ -1,6 +1,6 @@
 //! The tool `ask_seat` as a model sees it: its description, its arguments, and what the history keeps of a call.
 //!
-//! Tests: `channels/tests.rs` and `turn/tests/asks.rs`.
+//! Tests: `channels/tests.rs` and `engine/node/agents/src/turn/tests/asks.rs`.
 
 use coordproto::input;
 use coordproto::record::status::cut;

@@ -1,6 +1,6 @@
 //! Follows a delivery to its outcome, or through the answers that it caused to the seat's final reply.
 //!
-//! Uses [`crate::mail::post`] and the slot `channels`. Tests: `turn/tests/open_work.rs`.
+//! Uses [`crate::mail::post`] and the slot `channels`. Tests: `engine/node/agents/src/turn/tests/open_work.rs`.
 
 use coordproto::answer::Error;
 use coordproto::record::channel::Channel;

@@ -1,6 +1,6 @@
 //! Keeps a seat's task and questions from its first ask until it has worked its last answer. Every step can be repeated.
 //!
-//! Uses the slot `inbox`. Tests: `turn/tests/open_work.rs`.
+//! Uses the slot `inbox`. Tests: `engine/node/agents/src/turn/tests/open_work.rs`.
 
 use coordproto::answer::Error;
 use coordproto::record::keyed::KeyedRecord;

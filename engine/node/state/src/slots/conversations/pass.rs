@@ -12,7 +12,7 @@ use coordproto::key::{Key, KeyFilter};
 use coordproto::listing::{KeyVersion, PageCursor, StreamOrigin};
 use engine::env::Instant;
 use engine::slots::table::{ChangeAnswer, Row};
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::replace::{purge_revision, replace};
 use engine::store::{Bucket, WriteContent, bulk, sealing};
 use futures_util::future::join_all;
@@ -111,7 +111,7 @@ impl<F: Fn(Option<&[u8]>) -> bool> Pass<'_, F> {
     /// Returns whether it reached the bucket's end.
     async fn by_index(&self, bucket: &impl Bucket, revised: &mut Revised) -> Result<bool, Error> {
         let every = KeyFilter::every();
-        let by = || bucket.env().now() + LIST_WITHIN;
+        let by = || bucket.env().now() + LIST_TIMEOUT;
         let index = bucket.index(&every, by()).await?;
         let keys = Vec::from_iter(index.keys().filter(|key| *key != Key::barrier()));
         for keys in keys.chunks(READ_AT_ONCE) {
@@ -215,7 +215,7 @@ mod tests {
     async fn pass_on_a_replica_that_lacks_records_is_unknown_and_the_next_begins_again() {
         let (env, mut first_page) = (Env::seeded(1), Some(Fault::Split(900)));
         let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call| {
-            first_page.take_if(|_| call.verb == BucketVerb::Drain).unwrap_or(Fault::None)
+            first_page.take_if(|_| call.verb == BucketVerb::FullScan).unwrap_or(Fault::None)
         });
         let settings = BucketSettings {
             prefix: "t".into(),
@@ -226,7 +226,7 @@ mod tests {
         for nth in 0..1500 {
             overwrite(&all.histories.bucket, &Key::parse(&nth.to_string()).unwrap(), "\0lost".into()).await.unwrap();
         }
-        let pass = async || all.for_job("a").delete_sealed(|_| true, env.now() + LIST_WITHIN).await;
+        let pass = async || all.for_job("a").delete_sealed(|_| true, env.now() + LIST_TIMEOUT).await;
         let error = pass().await.unwrap_err();
         assert!(error.to_string().contains("a replica with"), "{error}");
         let revised = pass().await.unwrap();
@@ -237,12 +237,12 @@ mod tests {
     async fn job_continues_after_a_page_that_timed_out() {
         let (env, mut pages) = (Env::seeded(1), 0);
         let store = FaultyStore::new(MemoryStore::new(env.clone()), env.clone(), move |call| {
-            pages += usize::from(call.verb == BucketVerb::Drain);
-            if call.verb == BucketVerb::Drain && pages == 4 { Fault::DropRequest } else { Fault::None }
+            pages += usize::from(call.verb == BucketVerb::FullScan);
+            if call.verb == BucketVerb::FullScan && pages == 4 { Fault::DropRequest } else { Fault::None }
         });
         let all = histories(&store).await;
         let pass = async |time: Duration| all.for_job("a").delete_sealed(|_| true, env.now() + time).await;
-        pass(LIST_WITHIN).await.unwrap_err();
+        pass(LIST_TIMEOUT).await.unwrap_err();
         assert_eq!(pass(Duration::ZERO).await, Ok(Revised { changed_earlier: 2, ..Revised::default() }));
     }
 
@@ -306,7 +306,7 @@ mod tests {
             overwrite(&all.histories.bucket, &Key::parse(&nth.to_string()).unwrap(), value.into()).await.unwrap();
         }
         assert_eq!(
-            all.delete_sealed(|_| true, env.now() + LIST_WITHIN).await,
+            all.delete_sealed(|_| true, env.now() + LIST_TIMEOUT).await,
             Ok(Revised { changed: 2, ..Revised::default() })
         );
     }

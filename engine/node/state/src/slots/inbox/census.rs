@@ -11,7 +11,7 @@ use coordproto::key::{Key, KeyFilter};
 use coordproto::listing::{KeyIndex, StreamState};
 use coordproto::record::keyed::KeyedRecord;
 use engine::env::Instant;
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{Bucket, Store, operation};
 use jiff::Timestamp;
 use nodeproto::record::delivery::{DeadLetter, Waiting, seat_of};
@@ -82,7 +82,7 @@ impl<S: Store> Inbox<S> {
     ) -> Result<Option<Duration>, Unknown> {
         operation::list(&self.slot, async {
             let filter = Waiting::filter();
-            let by = self.bucket.env().now() + LIST_WITHIN;
+            let by = self.bucket.env().now() + LIST_TIMEOUT;
             let told = |unknown: Unknown| unknown.during("oldest", filter.as_str());
             let stream =
                 census.waiting.stream.ok_or_else(|| Unknown::settled("oldest", filter.as_str(), Cause::Timeout))?;
@@ -103,7 +103,7 @@ impl<S: Store> Inbox<S> {
     pub async fn count_dead(&self, census: &mut DeadCensus) -> Result<u64, Unknown> {
         operation::list(&self.slot, async {
             let filter = DeadLetter::filter();
-            let by = self.bucket.env().now() + LIST_WITHIN;
+            let by = self.bucket.env().now() + LIST_TIMEOUT;
             let count = async {
                 let (keys, stream) = self.count_keys(&filter, &mut census.dead, by).await?;
                 if keys == 0 {
@@ -280,7 +280,7 @@ mod tests {
             assert_eq!(inbox.count_waiting(&mut census).await, Ok(12 * SHORT + 1));
             let longest = inbox.longest_wait(&mut census, |seat| seat == "paused").await;
             let calls = store.take();
-            assert_eq!(calls.index + calls.pass, 0);
+            assert_eq!(calls.index + calls.key_scans, 0);
             (longest.is_ok_and(|longest| longest.is_some()), calls.total())
         };
         assert_eq!(read().await, (false, 2 + PAGES as u64));
@@ -294,7 +294,7 @@ mod tests {
             let ((_, store, inbox), mut census) = (open().await, DeadCensus::default());
             let mut read = async || {
                 store.take();
-                (inbox.count_dead(&mut census).await.unwrap(), store.take().pass)
+                (inbox.count_dead(&mut census).await.unwrap(), store.take().key_scans)
             };
             assert_eq!(read().await, (0, 0));
             for id in 0..all {

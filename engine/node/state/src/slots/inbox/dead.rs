@@ -10,7 +10,7 @@ use coordproto::key::Key;
 use coordproto::record::keyed::KeyedRecord;
 use engine::slots::table::{ChangeAnswer, Row};
 use engine::store::create::create;
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{Bucket, Store, operation};
 use jiff::Timestamp;
 use nodeproto::record::delivery::DeadLetter;
@@ -56,7 +56,7 @@ impl<S: Store> Inbox<S> {
     ) -> Result<DeadPage, Unknown> {
         operation::list(&self.slot, async {
             let filter = DeadLetter::filter();
-            let by = self.bucket.env().now() + LIST_WITHIN;
+            let by = self.bucket.env().now() + LIST_TIMEOUT;
             let told = |unknown: Unknown| unknown.during("list", filter.as_str());
             let index = self.bucket.index(&filter, by).await.map_err(told)?;
             let mut names: Vec<_> = index.keys().filter_map(|key| Some((name_of(&key)?, key))).collect();
@@ -97,7 +97,7 @@ impl<S: Store> Inbox<S> {
     pub async fn dead_overdue(&self, kept: Duration) -> Result<Vec<Overdue>, Error> {
         operation::list(&self.slot, async {
             let filter = DeadLetter::filter();
-            let by = self.bucket.env().now() + LIST_WITHIN;
+            let by = self.bucket.env().now() + LIST_TIMEOUT;
             let told = |unknown: Unknown| unknown.during("list", filter.as_str());
             let index = self.index_if_short(&filter, by).await.map_err(told)?;
             let now = match &index {

@@ -15,7 +15,7 @@ use coordproto::listing::{KeyIndex, KeyVersion};
 use coordproto::record::keyed::KeyedRecord;
 use engine::env::Instant;
 use engine::slots::table::Row;
-use engine::store::listing::LIST_WITHIN;
+use engine::store::listing::LIST_TIMEOUT;
 use engine::store::{BatchRead, Bucket, KeyScan, ScanValues, Store, operation};
 use nodeproto::lanes::Lane;
 use nodeproto::record::delivery::{DeadLetter, Failures, Waiting};
@@ -61,7 +61,7 @@ impl<S: Store> Inbox<S> {
     ) -> Result<Front, Error> {
         operation::list(&self.slot, async {
             let filter = Waiting::of(seat)?;
-            let by = self.bucket.env().now() + LIST_WITHIN;
+            let by = self.bucket.env().now() + LIST_TIMEOUT;
             let read = async {
                 let known = backlog.queue.iter().filter(|it| !it.is_in(skipped)).take(limit).count();
                 if (known == 0 || backlog.is_short && known < limit)
@@ -161,7 +161,7 @@ impl<S: Store> Inbox<S> {
     }
 
     async fn ids(&self, filter: &KeyFilter) -> Result<Vec<String>, Error> {
-        let by = self.bucket.env().now() + LIST_WITHIN;
+        let by = self.bucket.env().now() + LIST_TIMEOUT;
         let read = async {
             let index = self.index_if_short(filter, by).await?;
             if index.as_ref().is_some_and(KeyIndex::is_empty) {

@@ -21,7 +21,7 @@ async fn filled(sizes: &[usize]) -> (Inbox<FaultyStore<MemoryStore>>, Vec<String
     let (env, reads) = (Env::seeded(1), Reads::default());
     let noted = reads.clone();
     let store = FaultyStore::new(MemoryStore::new(env.clone()), env, move |call| {
-        if call.verb == BucketVerb::Copy {
+        if call.verb == BucketVerb::ReadBatch {
             let size = |key: &str| key.rsplit('-').next().unwrap().trim_end_matches('k').parse::<usize>().unwrap();
             noted.lock().push(call.about.split(' ').map(size).collect());
         }

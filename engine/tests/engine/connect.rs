@@ -47,7 +47,7 @@ async fn handle_opens_each_bucket_at_its_first_use() {
     assert_eq!(streams(&broker).await, 4);
 
     let calls = (0..50).map(|_| program.rate().allow("mail", 50, Duration::from_secs(1), program.now()));
-    assert!(join_all(calls).await.iter().any(|answer| *answer == Ok(Permit::Allowed)));
+    assert!(join_all(calls).await.contains(&Ok(Permit::Allowed)));
     assert_eq!(streams(&broker).await, 5);
 
     let node = connect_to(broker.access().clone()).all_buckets().await.unwrap();

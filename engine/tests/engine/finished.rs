@@ -35,7 +35,7 @@ async fn open() -> (Env, CountingStore<MemoryStore>, Coordination<Store>) {
 }
 
 fn bucket<S: engine::store::Store>(fleet: &Coordination<Buckets<S>>, name: &str) -> impl Bucket + use<S> {
-    fleet.buckets().opened().into_iter().find(|(slot, _)| slot.name == name).unwrap().1.clone()
+    fleet.buckets().opened().into_iter().find(|(slot, _)| slot.name == name).unwrap().1
 }
 
 async fn hold(fleet: &Coordination<Store>, name: &str) -> Lease<Store> {

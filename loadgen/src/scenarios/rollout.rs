@@ -120,7 +120,7 @@ impl Rollout {
         let local = local.map_err(|error| Unavailable::Database(error.to_string()))?;
         let keyring = Keyring::default();
         let runtime = Runtime::default();
-        let fleet_store = store.into();
+        let fleet_store = store;
         let deps = Dependencies { env: run.env.clone(), fleet_store, local, keyring, runtime };
         let (noted, applies) = watch::channel(Applies::new());
         let parts: Vec<Box<dyn Part>> = vec![Box::new(Witness { run: run.clone(), applies: noted })];

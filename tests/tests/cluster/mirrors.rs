@@ -53,7 +53,7 @@ impl Reader {
         let values: Vec<Option<Bytes>> = listing.entries.into_iter().map(|(_, version)| version.value).collect();
         assert_eq!(values, vec![Some(Bytes::from(value.to_owned())); KEYS]);
         let calls = self.counting.take();
-        calls.copy + calls.pass > 0
+        calls.batches + calls.key_scans > 0
     }
 }
 

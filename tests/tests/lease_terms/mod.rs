@@ -395,7 +395,7 @@ async fn claim_whose_check_lapses_during_its_write_checks_again() {
     let slow = fleet.process_on(counting.clone()).await;
     counting.take();
     claim(&slow, LOCK, "n1:1").await;
-    assert_eq!(counting.take(), RequestCounts { put: 1, read: 1, standing: 1, ..RequestCounts::default() });
+    assert_eq!(counting.take(), RequestCounts { put: 1, read: 1, stream_states: 1, ..RequestCounts::default() });
 }
 
 /// The opening after the write takes longer than the lease lasts, and a peer claims it meanwhile.
@@ -431,7 +431,7 @@ async fn claims_share_one_check_in_700_ms() {
         let calls = counting.take();
         assert_eq!(
             calls,
-            RequestCounts { put: 25, read: calls.read, standing: calls.read, ..RequestCounts::default() }
+            RequestCounts { put: 25, read: calls.read, stream_states: calls.read, ..RequestCounts::default() }
         );
         checks.push(calls.read);
     }
@@ -446,7 +446,7 @@ async fn first_burst_that_finds_no_record_reads_no_clock() {
     for answer in process.claim_all(&requests).await {
         assert!(matches!(answer, Ok(LeaseClaim::Held(_))), "{answer:?}");
     }
-    assert_eq!(counting.take(), RequestCounts { copy: 1, put: 5, ..RequestCounts::default() });
+    assert_eq!(counting.take(), RequestCounts { batches: 1, put: 5, ..RequestCounts::default() });
 }
 
 /// The bucket loses a release, and a peer's claim gets its revision.

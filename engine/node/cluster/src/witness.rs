@@ -22,8 +22,7 @@ pub async fn start(env: &Env, settings: &NodeSettings, joining: &Joining) -> Res
     {
         cluster.peers.insert(own.name.clone(), address);
     }
-    let mut storeless = Joining::default();
-    storeless.without_store = true;
-    storeless.previous_secret = joining.previous_secret.clone();
+    let storeless =
+        Joining { without_store: true, previous_secret: joining.previous_secret.clone(), ..Joining::default() };
     Box::pin(NodeBroker::start_joining(own, storeless, env.clone())).await
 }

@@ -183,8 +183,7 @@ mod tests {
         let n1 = start("n1", &[("ada", "report", 1), ("bob", "report", 3)]).await;
         let n2 = start("n2", &[("ada", "report", 2), ("ada", "tidy", 4)]).await;
         let ask = async |only, change: &dyn Fn(&mut Question)| {
-            let mut question = Question::default();
-            question.limit = 10;
+            let mut question = Question { limit: 10, ..Question::default() };
             change(&mut question);
             let all = gather(&env, &n1.1, &n1.2, &question, only).await.map_err(|error| error.to_string())?;
             let runs: Vec<_> =

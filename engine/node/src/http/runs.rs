@@ -49,11 +49,12 @@ pub(super) async fn runs(
 ) -> Result<(Warnings, Json<ScheduledRuns>), ApiError> {
     let Dependencies { env, fleet_store, local, .. } = control.deps();
     let mut warnings = Warnings::default();
-    let mut question = Question::default();
-    question.limit = warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX);
-    question.before = before.map(|before| extract::past("before", &before, env.wall())).transpose()?;
-    question.seat = seat;
-    question.schedule = schedule;
+    let question = Question {
+        limit: warnings.within("limit", limit.unwrap_or(100), 0..=EventQuery::LIMIT_MAX),
+        before: before.map(|before| extract::past("before", &before, env.wall())).transpose()?,
+        seat,
+        schedule,
+    };
     let gathered = Box::pin(gather(env, fleet_store, local, &question, node.as_deref())).await;
     let Gathered { runs, nodes, silent } = gathered.map_err(|error| match error {
         Error::NoSuchNode(_) => ApiError::new(StatusCode::NOT_FOUND, "no_such_node").detail(error.to_string()),

@@ -105,13 +105,8 @@ impl Served {
         let local = Database::open(&dir.path().join("node.db"), env.clone()).await.unwrap();
         let material = base64_simd::STANDARD.encode_to_string([7; 32]).into();
         let keyring = Keyring::new(&[Key { id: "k1".into(), material }], None).unwrap();
-        let deps = Dependencies {
-            env: env.clone(),
-            fleet_store: store.clone().into(),
-            local,
-            keyring,
-            runtime: Runtime::default(),
-        };
+        let deps =
+            Dependencies { env: env.clone(), fleet_store: store.clone(), local, keyring, runtime: Runtime::default() };
         let options = control::Options { parts: vec![Box::new(NoBad)], ..control::Options::new("n1") };
         let (reconciler, control) = control::new(deps, options);
         let running = tasks::spawn(async move { reconciler.run().await.unwrap() });

@@ -29,12 +29,14 @@ pub(super) async fn begin(site: &Site, run: u64, manifest: &Manifest) -> Result<
     if let Some(cold) = found.unfinished().filter(|marker| marker.backup.is_none()) {
         return Err(Error::Unfinished(cold.began_at));
     }
-    let mut marker = Marker::default();
-    marker.run = run;
-    marker.began_at = site.env.wall();
-    marker.backup = Some(manifest.checksum.clone());
-    marker.taken_at = Some(manifest.began_at);
-    marker.expected = manifest.parts.iter().map(|part| (part.name.clone(), part.records)).collect();
+    let mut marker = Marker {
+        run,
+        began_at: site.env.wall(),
+        backup: Some(manifest.checksum.clone()),
+        taken_at: Some(manifest.began_at),
+        expected: manifest.parts.iter().map(|part| (part.name.clone(), part.records)).collect(),
+        ..Marker::default()
+    };
     if earlier.is_some_and(|earlier| earlier.phase == Phase::Filling) {
         marker.phase = Phase::Filling;
     }
@@ -185,8 +187,8 @@ async fn fill_in<B: Bucket>(
 }
 
 pub(super) async fn finish(site: &Site, run: u64) -> Result<Restored, Error> {
-    let mut restored = Restored::default();
-    restored.floor = Box::pin(finish_in(site.fleet_store.buckets(), run)).await?;
+    let mut restored =
+        Restored { floor: Box::pin(finish_in(site.fleet_store.buckets(), run)).await?, ..Restored::default() };
     let target = site.fleet_store.config().target().await?;
     (restored.revision, restored.epoch) = target.map(|target| (target.revision, target.epoch)).unzip();
     Ok(restored)

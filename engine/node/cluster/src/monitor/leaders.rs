@@ -183,9 +183,11 @@ mod tests {
     fn candidates(n2_disk_ms: u64) -> Candidates {
         let mut all = Candidates::default();
         for member in MEMBERS.map(str::to_owned) {
-            let mut timings = Timings::default();
-            timings.disk = Some(Duration::from_millis(if member == "n2" { n2_disk_ms } else { 1 }));
-            timings.round_trips = all.members.iter().map(|other| (other.clone(), Duration::ZERO)).collect();
+            let timings = Timings {
+                disk: Some(Duration::from_millis(if member == "n2" { n2_disk_ms } else { 1 })),
+                round_trips: all.members.iter().map(|other| (other.clone(), Duration::ZERO)).collect(),
+                ..Timings::default()
+            };
             all.timings.insert(member.clone(), timings);
             all.members.insert(member);
         }

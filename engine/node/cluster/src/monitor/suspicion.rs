@@ -110,14 +110,18 @@ mod tests {
 
     /// One letter for each member: `o` is sound, `s` suspect, `b` behind, `w` cannot write, and `-` does not answer.
     fn survey(states: &str) -> Candidates {
-        let mut all = Candidates::default();
-        all.members = (1..=states.len()).map(|number| format!("n{number}")).collect();
+        let mut all = Candidates {
+            members: (1..=states.len()).map(|number| format!("n{number}")).collect(),
+            ..Candidates::default()
+        };
         for (member, state) in all.members.iter().zip(states.chars()).filter(|(_, state)| *state != '-') {
-            let mut timings = Timings::default();
-            timings.writes = state != 'w';
-            timings.is_suspect = state == 's';
-            timings.is_behind = state == 'b';
-            timings.round_trips = all.members.iter().map(|other| (other.clone(), Duration::ZERO)).collect();
+            let timings = Timings {
+                writes: state != 'w',
+                is_suspect: state == 's',
+                is_behind: state == 'b',
+                round_trips: all.members.iter().map(|other| (other.clone(), Duration::ZERO)).collect(),
+                ..Timings::default()
+            };
             all.timings.insert(member.clone(), timings);
         }
         all

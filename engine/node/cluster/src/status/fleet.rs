@@ -45,7 +45,7 @@ pub async fn report(sources: Sources<'_>, own: &Faults, with_margin: bool) -> Re
 
 /// The leader of the leases, to which the members move the other buckets. `None` is unknown, or no cluster.
 async fn leader(fleet_store: &FleetStore) -> Option<String> {
-    let Some(store) = fleet_store.nats() else { return None };
+    let store = fleet_store.nats()?;
     let leases = Some(store.of(&LEASES)).filter(|leases| leases.replicas() > 1)?;
     leases.replica_states().await.into_iter().flatten().next().map(|leader| leader.name)
 }

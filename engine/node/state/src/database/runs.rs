@@ -30,8 +30,7 @@ impl Database {
     /// # Errors
     /// See [`Fault`](super::Fault).
     pub async fn runs(&self, limit: u32) -> Result<Vec<ScheduledRun>, DatabaseError> {
-        let mut all = Question::default();
-        all.limit = limit;
+        let all = Question { limit, ..Question::default() };
         self.select_runs(all).await
     }
 

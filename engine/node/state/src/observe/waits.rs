@@ -159,9 +159,11 @@ impl Waits {
     }
 
     fn work(&self, seat: &str) -> SeatWork {
-        let mut work = SeatWork::default();
-        work.running = self.state.lock().running.get(seat).cloned().unwrap_or_default();
-        work.wait = self.of(seat);
+        let mut work = SeatWork {
+            running: self.state.lock().running.get(seat).cloned().unwrap_or_default(),
+            wait: self.of(seat),
+            ..SeatWork::default()
+        };
         let lanes = self.state.lock().lanes.get(seat).cloned().unwrap_or_default();
         work.aside = lanes.into_values().filter_map(|(oldest, wait)| Some((oldest?, wait))).collect();
         work

@@ -186,9 +186,10 @@ impl Keyring {
 
     /// What this node announces in its presence.
     pub fn opens(&self) -> Opens {
-        let mut opens = Opens::default();
-        opens.key_ids = self.key_ids().into_iter().collect();
-        opens.secret_ids = self.0.source.secrets.iter().map(|(id, _)| id.clone()).collect();
+        let mut opens = Opens {
+            key_ids: self.key_ids().into_iter().collect(),
+            secret_ids: self.0.source.secrets.iter().map(|(id, _)| id.clone()).collect(),
+        };
         opens.secret_ids.extend(self.0.state.read().admitted.iter().map(|(id, _)| id.clone()));
         opens
     }

@@ -113,8 +113,7 @@ impl Fleet {
 
 impl Leases {
     fn library(&self) -> &crewlet_state::fleet_store::FleetStore {
-        let library = &self.fleet_store;
-        library
+        &self.fleet_store
     }
 
     fn has_no_waiter(&self) -> bool {

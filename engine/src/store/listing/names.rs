@@ -3,7 +3,7 @@
 //! Each page needs all names to find its own, so an index for each page would cost the square of the class. A process therefore
 //! keeps the names of a large class until its last page, and reads only the bucket's changes in between.
 //!
-//! Uses [`KeptCursor`]. Tests: `engine/tests/engine/finished.rs`.
+//! Uses `KeptCursor`. Tests: `engine/tests/engine/finished.rs`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;

@@ -282,7 +282,7 @@ pub struct Role {
 /// A message at fixed times.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 pub struct Schedule {
-    /// The pattern; [`super::cron`] reads it.
+    /// The pattern; `cron.rs` reads it.
     #[serde(default)]
     pub cron: String,
     /// The delivery's text.

@@ -99,7 +99,7 @@ pub struct EventRow {
 /// The event after each turn. One node keeps it, and only the newest [`TURNS_MAX`].
 pub const TURN_ENDED: &str = "turn_ended";
 
-/// The event for a delivery that gets no turn. One node keeps it, and only the newest [`SKIPS_MAX`].
+/// The event for a delivery that gets no turn. One node keeps it, and only the newest `SKIPS_MAX`.
 pub const TRIGGER_SKIPPED: &str = "turn_trigger_skipped";
 
 /// How many of them a node remembers, and up to 100 more. A sender that repeats itself would otherwise fill the disk.

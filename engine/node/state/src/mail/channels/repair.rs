@@ -37,7 +37,7 @@ const CHAINS_AT_ONCE: usize = 16;
 
 /// The record of `channels` to store in a restore. A channel that was answered during the backup is open again.
 ///
-/// A backup copies the inbox first, so it may lack that answer. [`answer::give`] sends it only if the asker lacks it.
+/// A backup copies the inbox first, so it may lack that answer. `answer::give` sends it only if the asker lacks it.
 pub fn restored(key: &Key, value: Bytes, backup_began: Timestamp) -> Bytes {
     let is_recent = |at: Timestamp| at.duration_until(backup_began) < CLOCK_BEHIND;
     match Channel::decode(key, &value) {

@@ -13,8 +13,8 @@ use crate::record::budget::{BudgetRecord, CountedBatch, CountedBatches, WindowSp
 use crate::tally::{Ceilings, ChargeResult, RecordTally, TokenCharge, charge_all};
 use crate::window::{ByPeriod, Period, WindowLabel, Windows};
 
-/// How long a record keeps a batch's number. It must exceed the time for which a sender waits for the result, and the
-/// differences between the clocks of nodes.
+/// How long a record keeps a batch's number: far longer than a caller waits, and than the clocks of nodes differ. A sender
+/// that asks later, after a long outage, may get [`BatchReply::Forgotten`].
 pub const BATCH_RETENTION_SECS: i64 = 600;
 
 /// The most batches whose numbers a record keeps.
@@ -33,7 +33,12 @@ pub struct PendingCharge {
 }
 
 impl PendingCharge {
-    /// Whether it refuses a call, and counts nothing.
+    /// Records a refusal in each window that has no room, and counts nothing.
+    pub fn refusal(windows: Windows, ceilings: Ceilings, now: Timestamp) -> PendingCharge {
+        PendingCharge { tokens: 0, windows, check: Some((ceilings, now)) }
+    }
+
+    /// Whether it is a [refusal](PendingCharge::refusal). A caller's charge of 0 tokens is a read, and never joins a batch.
     pub fn is_refusal(&self) -> bool {
         self.tokens == 0
     }

@@ -77,7 +77,8 @@ pub struct BudgetRecord {
     /// The batches that the record has counted.
     #[serde(skip_serializing_if = "CountedBatches::is_empty")]
     pub batches: CountedBatches,
-    /// Fields of newer builds, written back unchanged, because all builds share the record.
+    /// The open reservations, which `reserve` decodes when it needs them, and the fields of newer builds, which are written
+    /// back unchanged.
     #[serde(flatten)]
     pub newer: Map<String, Value>,
 }
@@ -106,8 +107,8 @@ impl WindowSpend {
 #[serde(default)]
 pub struct CountedBatches {
     /// The id of the writer, the process that writes for the others. It is 0 while few processes charge.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub counter: u64,
+    #[serde(rename = "counter", skip_serializing_if = "is_zero")]
+    pub writer: u64,
     /// The last batch of each sender.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub last: Vec<CountedBatch>,

@@ -18,7 +18,8 @@
 //! 5. The process that writes calls `coordproto::reserve::count`. That adds the tokens to the record, which is then stored.
 //! 6. The process that charged calls `BudgetWrite::judge`. That admits or refuses each charge by the spend before it.
 //!
-//! Reservations take the same path from step 3. A program's own budget uses the same code with other keys: see `scope_key.rs`.
+//! Reservations take the same path from step 3. A program's `Budget` enters at [`Budgets::charge_for_receipt`], with other keys
+//! (`scope_key.rs`): its total is the "company", and an account is a "seat". Its writes go on through an outage.
 //!
 //! Uses [`coordproto::tally`] and [`crate::store`]. Tests: `tests/src/cases/budgets.rs` and `budgets/tests.rs`.
 
@@ -54,7 +55,7 @@ pub(crate) use self::outliving::outliving;
 pub use self::reservations::{NoRoom, Reservation, Shortage, Terms};
 pub(crate) use self::scope_key::ProgramBudget;
 use self::scope_key::ScopeKey;
-use self::shared_writer::COUNTED_WITHOUT_VERDICT;
+use self::shared_writer::is_counted_without_verdict;
 use crate::slots::BucketSettings;
 use crate::store::{OpenError, SlotBucket, Store, operation};
 
@@ -339,7 +340,7 @@ impl<S: Store> Budgets<S> {
             let org_result = match queue.count(&org.key, RecordChange::Charge(org_charge), Some(caller)).await {
                 Ok(result) => Ok(result),
                 // The company has counted the tokens, so the seat must count them too. The error is returned after that.
-                Err(unknown) if unknown.op == COUNTED_WITHOUT_VERDICT => Err(org.name_error(op, unknown)),
+                Err(unknown) if is_counted_without_verdict(&unknown) => Err(org.name_error(op, unknown)),
                 Err(unknown) => return Err(org.name_error(op, unknown).into()),
             };
             let tokens = seat_charge.tokens;
@@ -385,8 +386,7 @@ impl<S: Store> Budgets<S> {
         ceilings: Ceilings,
         now: Timestamp,
     ) -> Result<Option<Refused>, Unknown> {
-        // In the queue, 0 tokens with ceilings mean a refusal.
-        let refusal = PendingCharge { tokens: 0, windows: windows.clone(), check: Some((ceilings, now)) };
+        let refusal = PendingCharge::refusal(windows.clone(), ceilings, now);
         let queue = self.queue().await?.clone();
         let key = scope_key.key.clone();
         let stamped = self

@@ -47,7 +47,7 @@ async fn counter<S: Store>(t: &Fixture<S>) -> u64 {
     let bucket = t.settings().open(&t.store, &BUDGETS).await.expect("the bucket opens");
     let stands = bucket.get(&BudgetScope::Org.key().unwrap()).await.unwrap();
     let value = stands.and_then(|version| version.value);
-    value.map_or(0, |value| BudgetRecord::decode(&value).unwrap().batches.counter)
+    value.map_or(0, |value| BudgetRecord::decode(&value).unwrap().batches.writer)
 }
 
 /// All nodes charge at once until one of them counts for all. Returns the tokens charged.

@@ -99,8 +99,8 @@ pub async fn long_inbox_is_read_in_order_and_within_its_bytes<S: Store>(t: Fixtu
             let dropped = i.delivery("alpha", &ids.remove(10)).await.expect("a definite answer").expect("it waits");
             assert_eq!(i.remove(&dropped).await, Ok(()));
         }
-        turns.push(front.letters.iter().map(|letter| letter.record.delivery.id.clone()).collect::<Vec<_>>());
-        for letter in &front.letters {
+        turns.push(front.deliveries.iter().map(|letter| letter.record.delivery.id.clone()).collect::<Vec<_>>());
+        for letter in &front.deliveries {
             assert_eq!(i.remove(letter).await, Ok(()));
             backlog.forget(&letter.record.delivery.id);
         }
@@ -124,5 +124,5 @@ pub async fn ids_are_complete_after_a_scan_that_stops<S: Store>(t: Fixture<S>) {
     assert_eq!(silent.waiting_ids("alpha").await, Ok(ids.to_vec()));
     let front =
         silent.front("alpha", &BTreeSet::new(), &mut Backlog::default(), 2, 1000).await.expect("a definite answer");
-    assert_eq!((&*front.letters[0].record.delivery.id, front.is_all), ("c", false));
+    assert_eq!((&*front.deliveries[0].record.delivery.id, front.is_all), ("c", false));
 }

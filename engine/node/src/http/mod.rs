@@ -1,4 +1,4 @@
-//! The operator's API and the probes. Each route checks its arguments and makes one call; none decides.
+//! The operator's API and the probes. A route checks its arguments, and leaves the work to the crates below.
 //!
 //! The server listens before the node is connected, so that `/health` answers while a node waits for its broker. Uses
 //! [`crate::control`]. Tests: `engine/node/tests/http/main.rs`.

@@ -144,14 +144,19 @@ impl ReportingNode {
         has_asked && self.status.is_newcomer && !self.status.about.withdrawn
     }
 
-    fn standing(&self, now: Instant, gathered_at: Instant, new_takers_heard_at: Option<Instant>) -> NodeStanding {
+    fn standing(
+        &self,
+        now: Instant,
+        expected_nodes_until: Instant,
+        new_takers_heard_at: Option<Instant>,
+    ) -> NodeStanding {
         let follows_silent_taker = new_takers_heard_at.is_some_and(|heard_at| heard_at < self.joined_at);
         let is_on_probation = self.status.is_newcomer && (follows_silent_taker || self.follows_short_lives);
         if self.status.asks {
             return if is_on_probation { NodeStanding::OnProbation } else { NodeStanding::Taking };
         }
         // A later newcomer is not expected. Otherwise a crash loop would delay every move.
-        let started_with_placer = (self.joined_at <= gathered_at).then_some(gathered_at);
+        let started_with_placer = (self.joined_at <= expected_nodes_until).then_some(expected_nodes_until);
         let is_expected =
             self.stopped_asking_at.or(started_with_placer).is_some_and(|since| now < since + EXPECTED_NODE_WAIT);
         if is_expected && !is_on_probation { NodeStanding::Expected } else { NodeStanding::Idle }
@@ -165,11 +170,11 @@ impl OpenOrder {
     }
 }
 
-/// The live nodes, in the order of their ids. The placer has waited for nodes until `gathered_at`.
+/// The live nodes, in the order of their ids. The placer has waited for nodes until `expected_nodes_until`.
 pub(super) fn candidates(
     members: &BTreeMap<String, ReportingNode>,
     now: Instant,
-    gathered_at: Instant,
+    expected_nodes_until: Instant,
 ) -> Vec<CandidateNode<'_>> {
     // A new taker that has not reported since a later node joined may be that node's last life in a crash loop.
     let new_takers_heard_at =
@@ -178,7 +183,7 @@ pub(super) fn candidates(
     live.map(|(id, member)| CandidateNode {
         id,
         status: &member.status,
-        standing: member.standing(now, gathered_at, new_takers_heard_at),
+        standing: member.standing(now, expected_nodes_until, new_takers_heard_at),
         is_fresh: now.since(member.heard_at) <= REPORT_FRESH_TIME,
         is_busy: member.order.is_some(),
     })

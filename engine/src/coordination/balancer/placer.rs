@@ -54,7 +54,7 @@ pub(super) struct ReportGathering {
 impl ReportGathering {
     /// When the placer stopped to expect further nodes. That is long ago for one that has replaced another: the free seats
     /// have waited for it already.
-    fn started_at(&self) -> Instant {
+    fn expected_nodes_until(&self) -> Instant {
         self.ends_at.min(self.ends_by)
     }
 
@@ -165,19 +165,19 @@ impl Placer {
         if !catalogs_differ {
             self.catalogs_agreed_at = Some(now);
         }
-        let started_at = self.gathering.started_at();
+        let expected_nodes_until = self.gathering.expected_nodes_until();
         let Some(map) = &mut self.map else { return BTreeMap::new() };
         map.follow(catalogs);
         let is_recalling =
             |member: &ReportingNode| member.unconfirmed_order().is_some_and(|open| !open.order.recalls.is_empty());
         let rules = PlanRules {
             awaits_catalogs: catalogs_differ
-                && now < self.catalogs_agreed_at.unwrap_or(started_at) + EXPECTED_NODE_WAIT,
+                && now < self.catalogs_agreed_at.unwrap_or(expected_nodes_until) + EXPECTED_NODE_WAIT,
             // Until then, the map would count seats that are about to move.
             may_recall: !self.listings.is_under_way() && !self.members.values().any(is_recalling),
             rotation,
         };
-        plan(map, &candidates(&self.members, now, started_at), rules)
+        plan(map, &candidates(&self.members, now, expected_nodes_until), rules)
     }
 }
 
@@ -262,10 +262,10 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
         let now = self.env.now();
         self.list_seats_if_due();
         let Some(placer) = &mut self.placer else { return };
-        let gathered_at = placer.gathering.ends_at;
-        if now < gathered_at {
+        let gathering_ends_at = placer.gathering.ends_at;
+        if now < gathering_ends_at {
             let first_listing_at = Some(placer.listings.next_at).filter(|at| now < *at);
-            placer.plan_at = Some(first_listing_at.map_or(gathered_at, |at| at.min(gathered_at)));
+            placer.plan_at = Some(first_listing_at.map_or(gathering_ends_at, |at| at.min(gathering_ends_at)));
             return;
         }
         placer.plan_at = None;

@@ -172,23 +172,26 @@ impl<'a> MovePlanner<'a> {
     fn recall_surplus(&mut self, class: &SeatClass, gaps: &[ShareGap]) {
         let candidates = self.candidates;
         let is_taking = |gap: &&ShareGap| candidates[gap.node].standing != NodeStanding::Expected;
-        // The seats that no sharer keeps will be free without a recall.
-        let soon_free: isize = gaps.iter().map(|gap| gap.missing).sum();
+        // The shares add up to all seats, and a surplus is a negative gap. So the sum is the seats that no sharer holds, which
+        // need no recall.
+        let unheld: isize = gaps.iter().map(|gap| gap.missing).sum();
         // A node that has just dropped or lost a seat would probably do so again.
         let lacking = gaps.iter().filter(is_taking).filter(|gap| gap.missing > 0);
         let lacking: Vec<&ShareGap> = lacking.filter(|gap| candidates[gap.node].status.resting.is_empty()).collect();
-        if lacking.iter().map(|gap| gap.missing).sum::<isize>() <= soon_free {
+        let demand: isize = lacking.iter().map(|gap| gap.missing).sum();
+        if demand <= unheld {
             return;
         }
-        let mut wanted = -soon_free;
+        let mut fresh_demand = 0;
         for gap in lacking {
             if candidates[gap.node].is_fresh {
-                wanted += gap.missing;
+                fresh_demand += gap.missing;
             } else {
                 // An empty order makes the node report. The next plan can then recall seats for it.
                 self.drafts.entry(gap.node).or_default();
             }
         }
+        let mut wanted = fresh_demand - unheld;
         let mut above: Vec<&ShareGap> = gaps.iter().filter(|gap| gap.missing < 0).collect();
         above.sort_by_key(|gap| gap.missing);
         for gap in above {

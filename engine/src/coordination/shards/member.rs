@@ -57,7 +57,8 @@ pub(super) async fn run<S: Store>(
         balancer.set_withdrawn(false);
         loop {
             let ShardGrants { env, waiting, .. } = &balancer.workload;
-            balancer.set_ready(waiting.is_program_asking(env.now()));
+            waiting.give_back_overdue(env.now());
+            balancer.set_ready(waiting.is_program_asking());
             tokio::select! {
                 _ = balancer.step() => {}
                 changed = names.changed() => match changed {

@@ -48,15 +48,18 @@ impl WaitingShards {
         None
     }
 
-    /// Whether the program picks shards up. If one has waited too long, this gives them all back.
-    pub(super) fn is_program_asking(&self, now: Instant) -> bool {
+    /// Gives all shards back if one has waited too long. The program then counts as not asking, until its next call.
+    pub(super) fn give_back_overdue(&self, now: Instant) {
         let mut waiting = self.0.lock();
         if waiting.shards.front().is_some_and(|oldest| now.since(oldest.granted_at) >= PICKUP_TIMEOUT) {
             tracing::warn!(shards = waiting.shards.len(), "shards_not_picked_up");
             waiting.shards.clear();
             waiting.is_program_asking = false;
         }
-        waiting.is_program_asking
+    }
+
+    pub(super) fn is_program_asking(&self) -> bool {
+        self.0.lock().is_program_asking
     }
 
     /// Gives all shards back.

@@ -71,7 +71,7 @@ pub(super) struct ChargeQueue<B> {
     changes_per_write_max: usize,
     /// Writes the company's record together with other processes. With `None`, that record is written like a seat's.
     pub(super) shared_writer: Option<Arc<SharedWriter<B>>>,
-    /// The waiting changes of each record. Every entry has a running [`RecordWriter`].
+    /// The waiting changes of each record. Every entry has a running [`QueueDrainer`].
     queues: Mutex<HashMap<Key, VecDeque<QueuedChange>>>,
     /// The records as this process last saw them, with `None` for one that did not exist. The next write replaces that version,
     /// and reads only after a conflict.
@@ -136,8 +136,8 @@ impl<B: Bucket> ChargeQueue<B> {
         };
         if needs_task {
             // The task outlives this caller, because other callers join it. Each of its writes has a deadline.
-            let writer = RecordWriter { queue: self.clone(), key: key.clone(), is_finished: false };
-            self.bucket.env().detach(writer.run());
+            let drainer = QueueDrainer { queue: self.clone(), key: key.clone(), is_finished: false };
+            self.bucket.env().detach(drainer.run());
         }
     }
 
@@ -225,7 +225,7 @@ fn decide(write: &BudgetWrite, current: Option<&KeyVersion>) -> Result<ModifySte
 }
 
 /// The task that writes one record while changes wait for it.
-struct RecordWriter<B: Bucket> {
+struct QueueDrainer<B: Bucket> {
     queue: Arc<ChargeQueue<B>>,
     key: Key,
     /// Whether it has removed its record's entry from the queues. A later entry belongs to another task.
@@ -241,7 +241,7 @@ struct NextWrite {
     failover_until: Option<Instant>,
 }
 
-impl<B: Bucket> RecordWriter<B> {
+impl<B: Bucket> QueueDrainer<B> {
     async fn run(mut self) {
         if self.queue.shared_writer_of(&self.key).is_some() {
             // The other charges of a burst are ready to run, and then share the first write.
@@ -298,7 +298,7 @@ impl<B: Bucket> RecordWriter<B> {
     }
 }
 
-impl<B: Bucket> Drop for RecordWriter<B> {
+impl<B: Bucket> Drop for QueueDrainer<B> {
     fn drop(&mut self) {
         if !self.is_finished {
             // The process shuts down. Dropping the queue reports unknown to every caller.

@@ -38,8 +38,9 @@ pub(crate) async fn outliving<T: Send + 'static>(
 impl<S: Store> Budgets<S> {
     /// As [`outliving`]. `work` can check whether the caller still waits.
     ///
-    /// A program cannot complete a call that reached only one record. So the writes of its budget go on through an outage, and
-    /// only the caller's wait ends.
+    /// A program cannot complete a call that reached only one record. So a write of its budget that has begun goes on through
+    /// an outage, after the caller's wait has ended. A change that still waits in the queue then is dropped, so that a
+    /// program's repeats do not pile up.
     pub(super) async fn run_detached<T, F>(&self, work: impl FnOnce(CallerToken) -> F) -> Result<T, Cause>
     where
         T: Send + 'static,
@@ -51,8 +52,10 @@ impl<S: Store> Budgets<S> {
         if self.program.is_none() {
             return outliving(env, work).await;
         }
-        let work = failover::wait_until(Some(env.now() + SETTLE_TIMEOUT), work);
-        let waited = env.within(failover::deadline(env.now() + CHARGE_TIMEOUT), outliving(env, work)).await;
+        let writes_end_at = env.now() + SETTLE_TIMEOUT;
+        let caller_waits_until = failover::deadline(env.now() + CHARGE_TIMEOUT);
+        let work = failover::wait_until(Some(writes_end_at), work);
+        let waited = env.within(caller_waits_until, outliving(env, work)).await;
         waited.unwrap_or(Err(Cause::Timeout))
     }
 }

@@ -39,7 +39,7 @@ use parking_lot::Mutex;
 
 use self::inbox::BatchInbox;
 use self::record_write::KnownRecord;
-pub(super) use self::sender::COUNTED_WITHOUT_VERDICT;
+pub(super) use self::sender::is_counted_without_verdict;
 use crate::env::Instant;
 use crate::store::Bucket;
 use crate::tasks::Task;

@@ -242,7 +242,7 @@ async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {
     for _ in 0..20 {
         join_all(nodes.iter().map(|(node, _)| charge(node, "a", 1))).await;
     }
-    let first = names(&busy).await.counter;
+    let first = names(&busy).await.writer;
     let frozen = nodes.iter().position(|(node, _)| node.writes_for_others()).expect("one of them counts");
     nodes[frozen].1.choose(|_| Fault::Delay(Duration::from_secs(60)));
     let old_build = async {
@@ -259,7 +259,7 @@ async fn frozen_node_that_counts_is_replaced_beside_a_busy_writer() {
             for charged in join_all(rest.map(|(_, (node, _))| charge(node, "a", 1))).await {
                 assert_eq!(charged.unwrap().gate, ChargeDecision::Admitted);
             }
-            replaced |= ![0, first].contains(&names(&busy).await.counter);
+            replaced |= ![0, first].contains(&names(&busy).await.writer);
         }
         replaced
     };

@@ -54,7 +54,7 @@ impl Engine {
 fn claimed(answer: Result<LeaseClaim, Error>) -> Claimed<Tenure> {
     match answer.map_err(failed)? {
         LeaseClaim::Held(lease) => {
-            let token = lease.epoch();
+            let token = lease.token();
             Ok(Some((lease, token)))
         }
         LeaseClaim::Refused(_) => Ok(None),

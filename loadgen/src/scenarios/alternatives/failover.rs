@@ -45,7 +45,7 @@ pub(super) async fn turn(run: &Run, turn: &'static str) -> Option<f64> {
 /// Brokers without nodes, as in an external NATS. Their own timer decides.
 async fn of_brokers(run: &Run) -> Result<(Instant, Instant), Failed> {
     let target = Target::embedded(MEMBERS, &run.env, run.network.get()).await.map_err(failed)?;
-    let config = ::engine::lease::Config { replicas: MEMBERS, ..Default::default() };
+    let config = ::engine::lease::LeaseConfig { replicas: MEMBERS, ..Default::default() };
     let store = target.store(0).await.map_err(failed)?;
     let leases = ::engine::lease::Leases::open(run.env.clone(), &store, &config).await.map_err(failed)?;
     run.env.sleep(RUNS_FOR).await;

@@ -21,7 +21,7 @@ use std::time::Duration;
 
 use ::engine::env::Instant;
 use ::engine::store::OpenError;
-use ::engine::store::nats::Nats;
+use ::engine::store::nats::NatsStore;
 use coordproto::answer::BadArgument;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -99,7 +99,7 @@ impl Scenario for Alternatives {
         Alternatives { run, args, figures: Mutex::default(), etcd: OnceLock::new() }
     }
 
-    async fn work(&self, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn work(&self, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let designs = Box::pin(self.open(target, first)).await?;
         self.run.recorder.measure_from(self.run.env.now());
         self.run.enter("turns");
@@ -174,7 +174,7 @@ fn median(figures: &[f64]) -> Option<f64> {
 }
 
 impl Alternatives {
-    async fn open(&self, target: &Target, first: &Nats) -> Result<Designs, Unavailable> {
+    async fn open(&self, target: &Target, first: &NatsStore) -> Result<Designs, Unavailable> {
         let run = &self.run;
         let args = &self.args;
         let mut designs = Designs::default();
@@ -221,7 +221,7 @@ impl Alternatives {
     }
 
     /// Writes the plain records. That follows the work on seats, because etcd claims more slowly once it has them.
-    async fn fill(&self, designs: &mut Designs, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn fill(&self, designs: &mut Designs, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         let run = &self.run;
         let args = &self.args;
         run.enter("fill");
@@ -236,7 +236,7 @@ impl Alternatives {
     }
 
     /// Each round has new buckets and a new etcd, so that no round pays for the writes of another.
-    async fn rounds(&self, mut designs: Designs, target: &Target, first: &Nats) -> Result<(), Unavailable> {
+    async fn rounds(&self, mut designs: Designs, target: &Target, first: &NatsStore) -> Result<(), Unavailable> {
         for round in 0..self.args.rounds {
             if round > 0 {
                 self.run.enter("new_stores");

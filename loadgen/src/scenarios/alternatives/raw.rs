@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::engine::lease::{self, Config, LeaseView};
-use ::engine::store::nats::Nats;
+use ::engine::lease::{self, LeaseConfig, LeaseView};
+use ::engine::store::nats::NatsStore;
 use ::engine::store::{Bucket, BucketSpec, Store};
 use coordproto::record::token_base::{self, BaseRecord};
 use coordproto::slot::{EPOCHS, LEASES};
@@ -38,12 +38,12 @@ impl Raw {
     pub(super) async fn open(
         run: &Run,
         target: &Target,
-        store: &Nats,
+        store: &NatsStore,
         nodes: usize,
         lease_ttl: Duration,
     ) -> Result<Raw, Unavailable> {
         let prefix = run.bucket("raw").name;
-        let config = Config { prefix, lease_ttl, replicas: run.replicas };
+        let config = LeaseConfig { prefix, lease_ttl, replicas: run.replicas };
         let leases = lease::Leases::open(run.env.clone(), store, &config).await?;
         let ttl = leases.lease_ttl();
         let epochs = store.open(&BucketSpec::of(&EPOCHS, &config.prefix, ttl, run.replicas)).await?;

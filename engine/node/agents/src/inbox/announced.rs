@@ -63,7 +63,7 @@ pub(super) async fn read(
 
     let mut checks = EarlyChecks { is_first_attempt: true, worked: None, is_unpaused: false, budget_room_epoch };
     // A further delivery, whose announcement has not arrived, may be later than those replies.
-    let has_only_announced = matches!(&*front.letters, [row] if Some(&row.record.delivery.id) == only_id.as_ref());
+    let has_only_announced = matches!(&*front.deliveries, [row] if Some(&row.record.delivery.id) == only_id.as_ref());
     // After an error of the ledger, the lane reads it again, and waits for a leader.
     if has_only_announced
         && shared.env.now().since(sent_at) < fleet_store.allow_for_distance(EARLY_CHECKS_AGE_MAX, 2)

@@ -53,7 +53,7 @@ impl PendingRemovals {
         let fleet_store = fleet_store.clone();
         // The removal also sends the answer to an ask, and the asker must not wait for a burst.
         let waits_for_burst =
-            timing == WriteTiming::InBurst && !rows.iter().any(|row| channels::is_message(&row.record.delivery));
+            timing == WriteTiming::InBurst && !rows.iter().any(|row| channels::is_ask_or_answer(&row.record.delivery));
         // These channels carry no value. Each signals by the drop of its sender.
         let (signal_stored, stored) = oneshot::channel::<()>();
         let (delay, delay_ended) = oneshot::channel::<()>();

@@ -1,6 +1,6 @@
 //! One attempt of a conversation, from its oldest deliveries to their outcome, and the wait after it.
 //!
-//! [`LaneRun::attempt`] has the steps 2 to 5 that `docs/internals/delivery.md` draws. Step 1 is in `worker`.
+//! `worker` has read the inbox. [`LaneRun::attempt`] does the rest of what `docs/internals/delivery.md` draws.
 //!
 //! Uses [`super::agent`]. Tests: `inbox/tests.rs`.
 
@@ -132,38 +132,41 @@ impl LaneRun<'_> {
         let held = self.held;
         let read_count = oldest.len();
 
-        // 2. Remove the deliveries that have an outcome. Resume a journal, or choose the deliveries of a new turn.
-        let rows = self.choose_deliveries(oldest).await?;
-        let Some(first) = rows.first().map(|row| &row.record.delivery) else { return Ok(NextAttempt::Read) };
+        // Remove the deliveries that have an outcome. Resume a journal, or choose the deliveries of a new turn.
+        let Some(rows) = self.choose_deliveries(oldest).await? else { return Ok(NextAttempt::ReadAgain) };
+        let first = &rows[0].record.delivery;
         if rows.len() != read_count || self.journal.turn().is_some() {
             self.empties_inbox = false;
         }
 
-        // 3. Give up what would fail again. Drop an ask that no open channel allows, and the seat's own post.
+        // Give up what would fail again. Drop an ask that no open channel allows, and the seat's own post.
         if let Some(error) = self.reason_to_give_up(&first.id).await? {
             let deliveries = &Vec::from_iter(rows.iter().map(|row| row.record.delivery.clone()));
             let conversation = self.report.lane.as_ref();
             let turn = GivenUp { seat: held.seat, conversation, deliveries, journal: &self.journal };
             Box::pin(agent.remember_given_up(turn)).await?;
             self.make_dead_letters(&rows, &error).await?;
-            return Ok(NextAttempt::Read);
+            return Ok(NextAttempt::ReadAgain);
         }
         if let Some(why) = Box::pin(channels::refusal(&held.shared.fleet_store, held.seat.handle(), first)).await? {
             tracing::warn!(seat = held.seat.handle(), id = first.id, why, "ask_dropped");
             Box::pin(self.drop_without_turn(rows, why, SkipReason::NoChannel)).await?;
-            return Ok(NextAttempt::Read);
+            return Ok(NextAttempt::ReadAgain);
         }
         if Box::pin(self.remove_first_echo(agent, &rows)).await? {
-            return Ok(NextAttempt::Read);
+            return Ok(NextAttempt::ReadAgain);
         }
         self.run_turn(agent, rows, permit).await
     }
 
-    /// The deliveries of the next turn. Without any, the loop reads the inbox again.
-    async fn choose_deliveries(&mut self, mut rows: Vec<Row<Waiting>>) -> Result<Vec<Row<Waiting>>, AttemptStop> {
+    /// The deliveries of the next turn. `None` after a step that has changed the inbox or the journal: the loop then reads again.
+    async fn choose_deliveries(
+        &mut self,
+        mut rows: Vec<Row<Waiting>>,
+    ) -> Result<Option<Vec<Row<Waiting>>>, AttemptStop> {
         let counts = &self.held.counts;
         if self.remove_worked(&rows).await? {
-            return Ok(Vec::new());
+            return Ok(None);
         }
         // Only a delivery from before the seat's last attempt can have a journal. Newer ones need no read of the head.
         let last_begun = if self.early_checks.is_first_attempt { 0 } else { counts.last_begun().await? };
@@ -175,26 +178,34 @@ impl LaneRun<'_> {
         };
         let revisions_and_turns = Vec::from_iter(rows.iter().map(|row| (row.revision, row.record.turn.as_ref())));
         match lanes::step(&revisions_and_turns, journaled) {
-            Step::ReadHead => self.journal.read_head().await?,
-            Step::Reopen(turn) => self.reopen(turn).await?,
+            Step::ReadHead => {
+                self.journal.read_head().await?;
+                Ok(None)
+            }
+            Step::Reopen(turn) => {
+                self.reopen(turn).await?;
+                Ok(None)
+            }
             Step::Resume(turn) => {
                 // A resumed turn has the deliveries of its journal, and no later ones.
                 rows = self.journal.waiting_deliveries(&turn).await?;
                 if rows.is_empty() {
                     self.journal.close(0).await?;
-                } else if !self.remove_worked(&rows).await? {
-                    self.journal.resume(turn).await?;
-                    return Ok(rows);
+                    return Ok(None);
                 }
+                if self.remove_worked(&rows).await? {
+                    return Ok(None);
+                }
+                self.journal.resume(turn).await?;
+                Ok(Some(rows))
             }
             Step::Begin(count_max) => {
                 let combinable = channels::together(rows[..count_max].iter().map(|row| &row.record.delivery));
                 let failures = counts.failures_of(&rows[0].record.delivery.id);
                 rows.truncate(self.report.retries.attempts.deliveries_per_turn(failures, combinable));
-                return Ok(rows);
+                Ok(Some(rows))
             }
         }
-        Ok(Vec::new())
     }
 
     /// Why the turn with this first delivery gets no further attempt.
@@ -220,21 +231,21 @@ impl LaneRun<'_> {
         let InboxesInner { env, fleet_store, runtime, waits, .. } = held.shared;
         let seat = held.seat.handle();
 
-        // 4. Wait for the current company, pass the valve, and run the turn.
+        // Wait for the current company, pass the valve, and run the turn.
         let starts_without_wait = self.journal.turn().is_none() && runtime.confirmed().now_or_never().is_some();
         if unless(seat_ended(held.seat), runtime.confirmed()).await.is_none() {
-            return Ok(NextAttempt::Read);
+            return Ok(NextAttempt::ReadAgain);
         }
         self.journal.ensure_held()?;
         let mut rate_permit = None;
         if let Some(cap) = held.turns_per_second() {
             let decision = Box::pin(held.valve.pass(fleet_store, seat, cap, held.concurrency().unwrap_or(1)));
             match unless(seat_ended(held.seat), decision).await.transpose()? {
-                None => return Ok(NextAttempt::Read),
+                None => return Ok(NextAttempt::ReadAgain),
                 Some(RateDecision::Open(granted)) => rate_permit = Some(granted),
                 Some(RateDecision::Closed(wait)) => {
                     held.valve.publish_wait(env, waits, seat, wait);
-                    return Ok(NextAttempt::Window(wait));
+                    return Ok(NextAttempt::RateLimit(wait));
                 }
             }
         }
@@ -251,14 +262,14 @@ impl LaneRun<'_> {
             rows.into_iter().map(|row| (row.record.delivery, row.revision)).unzip();
         let outcome = self.run_agent_counted(agent, &deliveries, &pace).await?;
 
-        // 5. Store the outcome, remove the deliveries, and close the journal.
+        // Store the outcome, remove the deliveries, and close the journal.
         let to_row =
             |(delivery, revision)| Row { record: Waiting::new(seat, self.report.lane.as_ref(), delivery), revision };
         let rows = deliveries.into_iter().zip(revisions).map(to_row).collect();
         // A journal is closed only after its deliveries have left, so their removal cannot wait for a burst.
         let may_wait = pace.is_in_burst() && self.journal.turn().is_none();
         self.finish(rows, outcome, if may_wait { WriteTiming::InBurst } else { WriteTiming::AtOnce }).await?;
-        Ok(if self.empties_inbox { NextAttempt::Idle } else { NextAttempt::Read })
+        Ok(if self.empties_inbox { NextAttempt::Idle } else { NextAttempt::ReadAgain })
     }
 
     /// Runs the agent once, and counts the attempt as failed in advance, in case it kills this process.
@@ -347,6 +358,7 @@ impl LaneRun<'_> {
         let worked = match self.early_checks.worked.take() {
             Some(worked) => worked,
             None => {
+                // If the ledger is unknown, the turn runs. Its journal asks again, by quorum, before the first tool call.
                 let worked = fleet_store.ledger().worked(seat, &ids);
                 failover::wait(env, worked).await.or_safe_default()?
             }

@@ -1,10 +1,11 @@
 //! How deliveries reach the seats of this node, and leave their inboxes.
 //!
-//! [`work`](Inboxes::work) runs for each held seat. A message passes these modules:
+//! [`work`](Inboxes::work) runs for each held seat, from `engine/node/src/run/seat.rs`. A message passes these modules:
 //!
 //! | module | its step |
 //! | --- | --- |
-//! | `listeners`, `wake` | The sender stores a delivery and announces it. The announcement wakes the seat's loop. |
+//! | `intake` | The node that gets the message stores it as a delivery, and announces it. |
+//! | `listeners`, `wake` | The announcement wakes the seat's loop on its holder. |
 //! | `worker`, `announced` | The loop gets a turn permit, reads the inbox, and starts a *lane* for each conversation. |
 //! | `lane` | The lane skips what has an outcome, chooses the deliveries of a turn, and passes the `valve`. |
 //! | `attempts`, `counts` | The attempt is counted as failed in advance, in case it kills the process. |

@@ -30,7 +30,7 @@ pub(super) type CompanyChanges = watch::Receiver<Option<Arc<Applied>>>;
 /// When a lane makes its next attempt.
 pub(super) enum NextAttempt {
     /// At once, after another read of the inbox.
-    Read,
+    ReadAgain,
     /// When its next delivery arrives.
     Idle,
     /// After a wait that grows, or when the node applies another company.
@@ -38,7 +38,7 @@ pub(super) enum NextAttempt {
     /// After this time.
     After(Duration),
     /// After this time, when a rate limit has room, or when the node applies another company.
-    Window(Duration),
+    RateLimit(Duration),
     /// When the budget may have room.
     Budget(Box<Refused>),
 }
@@ -89,7 +89,9 @@ impl WorkedSeat<'_> {
                 tracing::debug!(seat, why, "delivery_deferred");
                 PlannedWait::because(NextAttempt::Retry, reason, why)
             }
-            AttemptStop::Aside(reason, why, Some(wait)) => PlannedWait::because(NextAttempt::Window(wait), reason, why),
+            AttemptStop::Aside(reason, why, Some(wait)) => {
+                PlannedWait::because(NextAttempt::RateLimit(wait), reason, why)
+            }
             AttemptStop::NoBudget(refused) => {
                 let scope = &refused.scope;
                 let window = &refused.refusal.window;
@@ -107,7 +109,7 @@ impl WorkedSeat<'_> {
                 PlannedWait::because(next, Reason::Failure, error)
             }
             // No wait changes a refusal. The next attempt separates the deliveries, or makes dead letters of them.
-            AttemptStop::Refused(_) | AttemptStop::Overtaken => PlannedWait::without_cause(NextAttempt::Read),
+            AttemptStop::Refused(_) | AttemptStop::Overtaken => PlannedWait::without_cause(NextAttempt::ReadAgain),
             AttemptStop::Fenced if self.seat.is_fenced() => PlannedWait::without_cause(NextAttempt::Retry),
             // The seat's end follows, unless the fleet's fencing tokens went back.
             AttemptStop::Fenced => {
@@ -121,17 +123,17 @@ impl WorkedSeat<'_> {
     pub(super) async fn wait_for(&self, next: &NextAttempt, backoff: &mut Backoff, companies: &mut CompanyChanges) {
         let env = &self.shared.env;
         // A closed valve says nothing about the cause of a retry.
-        if !matches!(next, NextAttempt::Retry | NextAttempt::Window(_)) {
+        if !matches!(next, NextAttempt::Retry | NextAttempt::RateLimit(_)) {
             *backoff = Backoff::default();
         }
         let pause = async {
             match next {
-                NextAttempt::Read | NextAttempt::Idle => {}
+                NextAttempt::ReadAgain | NextAttempt::Idle => {}
                 NextAttempt::After(wait) => env.sleep(*wait).await,
                 NextAttempt::Retry => {
                     unless(companies.changed(), backoff.wait(env)).await;
                 }
-                NextAttempt::Window(wait) => {
+                NextAttempt::RateLimit(wait) => {
                     unless(companies.changed(), env.sleep(*wait)).await;
                 }
                 NextAttempt::Budget(refused) => Box::pin(self.wait_for_budget(refused, companies)).await,

@@ -211,7 +211,7 @@ impl<'a> InboxWorker<'a> {
         }
     }
 
-    /// Step 1: reads the oldest deliveries of the lanes that neither run nor wait, and prepares up to `room` lanes.
+    /// Reads the oldest deliveries of the lanes that neither run nor wait, and prepares up to `room` lanes.
     async fn prepare_lanes(&mut self, permit: TurnPermit<'a>, room: usize) -> Result<Vec<LaneStart<'a>>, AttemptStop> {
         let held = self.held;
         let InboxesInner { env, fleet_store, waits, permits, .. } = held.shared;
@@ -228,7 +228,7 @@ impl<'a> InboxWorker<'a> {
         }
         Box::pin(journal.close_abandoned(abandoned)).await?;
 
-        let ready = lanes::split(front.letters, |row| &row.record.conversation);
+        let ready = lanes::split(front.deliveries, |row| &row.record.conversation);
         if ready.is_empty() && held.lanes.lock().busy() == 0 {
             waits.clear(held.seat.handle());
         }
@@ -296,7 +296,7 @@ impl<'a> InboxWorker<'a> {
         let mut absent: BTreeSet<String> =
             in_turns.chain(in_running_lanes.chain(in_retries)).chain(&counted).cloned().collect();
         let mut empty_lanes: BTreeSet<Lane> = self.retries.keys().cloned().collect();
-        let read = front.letters.iter().map(|row| (row.record.delivery.id.clone(), Some(&row.record.conversation)));
+        let read = front.deliveries.iter().map(|row| (row.record.delivery.id.clone(), Some(&row.record.conversation)));
         for (id, lane) in read.chain(self.backlog.deliveries()) {
             absent.remove(&id);
             if let Some(lane) = lane {

@@ -27,14 +27,14 @@ pub use self::repair::{STALLED_AFTER, repair, restored};
 pub use self::trail::{Stands, Trail};
 use crate::fleet_store::FleetStore;
 
-/// Whether a delivery is an ask or an answer.
-pub fn is_message(delivery: &Delivery) -> bool {
+/// Whether another seat has sent this delivery.
+pub fn is_ask_or_answer(delivery: &Delivery) -> bool {
     MessageId::of(delivery).is_some()
 }
 
 /// How many of the oldest deliveries may share a turn. A seat's message runs alone, because the reply may go to a seat.
 pub fn together<'a>(oldest: impl Iterator<Item = &'a Delivery>) -> usize {
-    oldest.take_while(|delivery| !is_message(delivery)).count().max(1)
+    oldest.take_while(|delivery| !is_ask_or_answer(delivery)).count().max(1)
 }
 
 /// Refuses a sender's id that an ask or an answer may need. That message would count as a repetition, and be lost.

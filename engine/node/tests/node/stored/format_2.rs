@@ -38,7 +38,7 @@ pub(crate) async fn read(sample: &Sample, fleet: &FleetStore) {
     // The company's record names the process that counted, and the last batch of the other process.
     let batches = BudgetRecord::decode(&sample.payload("budgets", "org")).unwrap().batches;
     let last: Vec<_> = batches.last.iter().map(|last| (last.number, last.over, last.before)).collect();
-    assert_eq!((batches.counter, last), (5_301_622_872_407_697, vec![(100, 124, 406)]));
+    assert_eq!((batches.writer, last), (5_301_622_872_407_697, vec![(100, 124, 406)]));
 }
 
 async fn revisions(sample: &Sample, fleet: &FleetStore) {

@@ -45,13 +45,13 @@ struct CachedVersion {
 }
 
 /// One write of the record, through all its conflicts.
-struct RecordWrite<'a> {
+struct WriteProgress<'a> {
     batches: &'a [BatchToWrite],
     silent: Option<&'a SilentWriter>,
     avoided: Option<ProcessId>,
     /// Whether this process may name itself as the writer. It must receive batches before it does.
     may_be_writer: bool,
-    /// How many decisions were asked for. The second one follows the first conflict.
+    /// How many decisions were asked for: one, and one more after each conflict.
     decisions: u32,
     /// What the last decision did about the writer that the record names.
     role: WriteRole,
@@ -101,7 +101,7 @@ impl<B: Bucket> SharedWriter<B> {
             avoided = state.hints.avoided_writer(now);
         }
         let deadline = failover::deadline(now + CHARGE_TIMEOUT);
-        let mut write = RecordWrite {
+        let mut write = WriteProgress {
             batches,
             silent,
             avoided,
@@ -130,9 +130,15 @@ impl<B: Bucket> SharedWriter<B> {
     }
 
     /// Decides what to write over the `current` version. [`change`] calls it again after each conflict.
-    fn decide(&self, write: &mut RecordWrite<'_>, current: Option<&KeyVersion>) -> Result<ModifyStep<WriteEnd>, Cause> {
+    fn decide(
+        &self,
+        write: &mut WriteProgress<'_>,
+        current: Option<&KeyVersion>,
+    ) -> Result<ModifyStep<WriteEnd>, Cause> {
         write.decisions += 1;
-        if write.decisions == 2 && !write.may_be_writer {
+        let is_first_conflict = write.decisions == 2;
+        if is_first_conflict && !write.may_be_writer {
+            // To become the writer, this process must subscribe, and a decision cannot await. So it leaves `change` for that.
             return Ok(ModifyStep::Keep(WriteEnd::FirstConflict));
         }
         let record = decode_record(current.and_then(|version| version.value.as_ref()))?;
@@ -140,7 +146,7 @@ impl<B: Bucket> SharedWriter<B> {
         let written = current.map_or_else(|| self.bucket.env().wall(), |version| version.written);
         write.previous_written = written;
         write.role = match &record {
-            Some(record) => self.choose_role(write, record.batches.counter, revision, written),
+            Some(record) => self.choose_role(write, record.batches.writer, revision, written),
             None => WriteRole::Write,
         };
         if let WriteRole::Refer(writer) = write.role
@@ -153,7 +159,7 @@ impl<B: Bucket> SharedWriter<B> {
         let to_count = write.batches.iter().map(|batch| WriteToCount { write: &batch.write, was_sent: batch.was_sent });
         let (new_record, replies) = reserve::count(record.as_ref(), revision, written, &Vec::from_iter(to_count))?;
         let Some(mut new_record) = new_record else { return Ok(ModifyStep::Keep(WriteEnd::Replies(replies))) };
-        new_record.batches.counter = match write.role {
+        new_record.batches.writer = match write.role {
             WriteRole::Write if write.may_be_writer => self.own_id,
             // A bypassed writer that is alive names itself again with its next write.
             _ => NO_WRITER,
@@ -162,7 +168,7 @@ impl<B: Bucket> SharedWriter<B> {
     }
 
     /// Decides what to do about the `named` writer of the record at `revision`.
-    fn choose_role(&self, write: &RecordWrite<'_>, named: ProcessId, revision: u64, written: Timestamp) -> WriteRole {
+    fn choose_role(&self, write: &WriteProgress<'_>, named: ProcessId, revision: u64, written: Timestamp) -> WriteRole {
         if named == NO_WRITER || named == self.own_id {
             return WriteRole::Write;
         }
@@ -188,7 +194,7 @@ impl<B: Bucket> SharedWriter<B> {
     }
 
     /// Keeps what a finished write has shown about the record and its writer.
-    fn learn_from(&self, write: &RecordWrite<'_>, version: FinalVersion) {
+    fn learn_from(&self, write: &WriteProgress<'_>, version: FinalVersion) {
         let now = self.bucket.env().now();
         let mut state = self.state.lock();
         // Not the maximum: the revision goes down if the store is restored to an older state.
@@ -219,7 +225,7 @@ impl<B: Bucket> SharedWriter<B> {
     }
 }
 
-impl RecordWrite<'_> {
+impl WriteProgress<'_> {
     fn had_conflict(&self) -> bool {
         self.decisions > 1
     }

@@ -24,8 +24,15 @@ const REPLY_TIMEOUT: Duration = Duration::from_millis(130);
 /// How long a sender accepts "busy" replies before it treats the writer as silent.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The `op` of an unknown whose batch is counted. Its reply was lost, and the window that judged it has ended since.
-pub(in crate::slots::budgets) const COUNTED_WITHOUT_VERDICT: &str = "judge counted charge";
+/// The `op` of an unknown that [`is_counted_without_verdict`].
+const COUNTED_WITHOUT_VERDICT: &str = "judge counted charge";
+
+/// Whether the record has the batch all the same. Its reply was lost, and the window that judged it has ended since.
+///
+/// Ask before the unknown is renamed for its caller.
+pub(in crate::slots::budgets) fn is_counted_without_verdict(unknown: &Unknown) -> bool {
+    unknown.op == COUNTED_WITHOUT_VERDICT
+}
 
 /// Why the writer gave no usable reply.
 enum NoReply {

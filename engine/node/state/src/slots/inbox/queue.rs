@@ -35,8 +35,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// The oldest deliveries of a seat.
 #[derive(Debug)]
 pub struct Front {
-    /// The deliveries, the oldest first.
-    pub letters: Vec<Row<Waiting>>,
+    /// The oldest first.
+    pub deliveries: Vec<Row<Waiting>>,
     /// Whether the seat had no others.
     pub is_all: bool,
     /// With `is_all`: the seat had no other delivery up to this revision.
@@ -80,9 +80,9 @@ impl<S: Store> Inbox<S> {
                     found.extend(self.read_rows(&filter, &keys, without_size, backlog.seq, by).await?);
                     asked += keys.len();
                 }
-                let (letters, learned) = self.fitting(found, skipped, bytes)?;
+                let (deliveries, learned) = self.fitting(found, skipped, bytes)?;
                 backlog.learn(skipped, asked, learned);
-                Ok(Front { letters, is_all: false, through: 0 })
+                Ok(Front { deliveries, is_all: false, through: 0 })
             };
             let front: Result<Front, Unknown> = read.await;
             if front.is_err() && self.bucket.may_be_lost(backlog.seq) {
@@ -136,9 +136,9 @@ impl<S: Store> Inbox<S> {
             }
             found.sort_unstable_by_key(|(_, row)| row.revision);
             let through = found.last().map_or(announced, |(_, row)| row.revision);
-            let letters =
+            let deliveries =
                 found.into_iter().map(|(key, row)| self.decode::<Waiting>(&key, row)).collect::<Result<_, _>>();
-            Ok(Some(Front { letters: letters.map_err(told)?, is_all: true, through }))
+            Ok(Some(Front { deliveries: deliveries.map_err(told)?, is_all: true, through }))
         })
         .no_if(Option::is_none)
         .await
@@ -217,11 +217,11 @@ impl<S: Store> Inbox<S> {
             if others.len() <= limit
                 && let Some(found) = self.read_short(filter, &Vec::from_iter(others), index, by).await?
             {
-                let (letters, learned) = self.fitting(found, skipped, bytes)?;
+                let (deliveries, learned) = self.fitting(found, skipped, bytes)?;
                 let is_all = learned.iter().all(|it| it.lane.is_some());
                 let queue = kept.into_iter().chain(learned).collect();
                 *backlog = Backlog { queue, seq: index.last_seq, is_short: is_all };
-                return Ok(Some(Front { letters, is_all, through: index.last_seq }));
+                return Ok(Some(Front { deliveries, is_all, through: index.last_seq }));
             }
         }
         let (keys, seq) = self.order(filter, index.as_ref(), by).await?;
@@ -287,21 +287,21 @@ impl<S: Store> Inbox<S> {
         bytes: usize,
     ) -> Result<(Vec<Row<Waiting>>, Vec<Queued>), Unknown> {
         found.sort_unstable_by_key(|(_, row)| row.revision);
-        let mut letters = Vec::new();
+        let mut deliveries = Vec::new();
         let mut learned = Vec::new();
         let mut read = 0;
         for (key, row) in found {
             let size = row.record.len();
             let mut lane = None;
             read += size;
-            if read <= bytes || letters.is_empty() {
+            if read <= bytes || deliveries.is_empty() {
                 let letter = self.decode::<Waiting>(&key, row)?;
                 lane = Some(letter.record.conversation.clone());
-                if skipped.contains(&letter.record.conversation) { read -= size } else { letters.push(letter) }
+                if skipped.contains(&letter.record.conversation) { read -= size } else { deliveries.push(letter) }
             }
             learned.push(Queued { key, size: Some(size), lane });
         }
-        Ok((letters, learned))
+        Ok((deliveries, learned))
     }
 
     /// Orders a long queue. What a stale replica lacks is found after the others have left.

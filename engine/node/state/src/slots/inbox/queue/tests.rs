@@ -47,10 +47,10 @@ async fn front_of_large_deliveries_fetches_at_most_three_times_their_bytes() {
         let (mut backlog, mut worked) = (Backlog::default(), Vec::new());
         while worked.len() < ids.len() {
             let front = inbox.front("ada", &BTreeSet::new(), &mut backlog, 32, 256 << 10).await.unwrap();
-            let (from, to) = (worked.len(), worked.len() + front.letters.len());
+            let (from, to) = (worked.len(), worked.len() + front.deliveries.len());
             let is_full = to == ids.len() || to - from == 32 || sizes[from..=to].iter().sum::<usize>() > 256;
             assert!(to > from && is_full, "{from}..{to} of {sizes:?}");
-            for row in front.letters {
+            for row in front.deliveries {
                 inbox.remove(&row).await.unwrap();
                 backlog.forget(&row.record.delivery.id);
                 worked.push(row.record.delivery.id);

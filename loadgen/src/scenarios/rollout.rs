@@ -120,8 +120,7 @@ impl Rollout {
         let local = local.map_err(|error| Unavailable::Database(error.to_string()))?;
         let keyring = Keyring::default();
         let runtime = Runtime::default();
-        let fleet_store = store;
-        let deps = Dependencies { env: run.env.clone(), fleet_store, local, keyring, runtime };
+        let deps = Dependencies { env: run.env.clone(), fleet_store: store, local, keyring, runtime };
         let (noted, applies) = watch::channel(Applies::new());
         let parts: Vec<Box<dyn Part>> = vec![Box::new(Witness { run: run.clone(), applies: noted })];
         let options = control::Options { nudges: !self.args.no_nudges, parts, ..control::Options::new(&*id) };

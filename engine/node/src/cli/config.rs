@@ -85,7 +85,7 @@ pub(crate) enum Command {
     /// Keeps a configuration that `--confirm-within` would undo
     #[command(after_help = EXIT_CODES)]
     Confirm(Expected),
-    /// Reads all secrets and variables anew, on every node
+    /// Reads all secrets anew, on every node
     #[command(after_help = EXIT_CODES)]
     Reload(Wait),
     /// Lists the revisions that the node knows

@@ -177,7 +177,13 @@ async fn cause(world: &World, fault: Fault) {
                 world.brokers.net().depose(deposed, notices);
             }
         }
-        Fault::Cut if has_replicas => host.member_cut_until.set(world.now() + time),
+        Fault::Cut if has_replicas => {
+            host.member_cut_until.set(world.now() + time);
+            if either {
+                // Without a majority, a leader keeps its writes, and may commit them late.
+                world.hosts[(node + 1) % NODES].member_cut_until.set(world.now() + time);
+            }
+        }
         Fault::TransferLeader | Fault::Depose | Fault::Cut => world.brokers.net().transfer_leader(aim),
         Fault::Delay => trap(if either { WriteTrap::Delay(time) } else { WriteTrap::DelayReply(time) }),
         Fault::LoseReply => trap(WriteTrap::LoseReply),

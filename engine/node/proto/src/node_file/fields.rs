@@ -203,8 +203,7 @@ const API: Shape = Shape::Fields(&[
 ]);
 
 const API_TLS: Shape = Shape::Fields(&[
-    field("certificate", FREE, "The PEM file of the certificate chain for HTTPS. The node notices a new one.")
-        .required(),
+    field("certificate", FREE, "The PEM file of the certificate chain for HTTPS. A reload reads it again.").required(),
     field("key", FREE, "The PEM file of its key.").required(),
 ]);
 

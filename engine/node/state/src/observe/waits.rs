@@ -159,14 +159,14 @@ impl Waits {
     }
 
     fn work(&self, seat: &str) -> SeatWork {
-        let mut work = SeatWork {
-            running: self.state.lock().running.get(seat).cloned().unwrap_or_default(),
-            wait: self.of(seat),
-            ..SeatWork::default()
-        };
-        let lanes = self.state.lock().lanes.get(seat).cloned().unwrap_or_default();
-        work.aside = lanes.into_values().filter_map(|(oldest, wait)| Some((oldest?, wait))).collect();
-        work
+        let state = self.state.lock();
+        let lanes = state.lanes.get(seat).cloned().unwrap_or_default();
+        SeatWork {
+            running: state.running.get(seat).cloned().unwrap_or_default(),
+            wait: state.seats.get(seat).map(|(wait, _)| wait.clone()),
+            aside: lanes.into_values().filter_map(|(oldest, wait)| Some((oldest?, wait))).collect(),
+            held_back: None,
+        }
     }
 }
 

@@ -134,7 +134,7 @@ fn each_bucket_without_an_age_and_each_table_has_a_retention() {
     let (_, kept) = page.split_once("## What is kept").unwrap();
     let mut names: BTreeSet<String> =
         SLOTS.iter().filter(|slot| slot.age == BucketAge::None).map(|slot| slot.name.to_owned()).collect();
-    let local = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/local/schema"))
+    let local = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/state/src/database/schema"))
         .unwrap()
         .map(|file| file.unwrap().path());
     for file in local.filter(|file| file.extension().is_some_and(|kind| kind == "sql")) {

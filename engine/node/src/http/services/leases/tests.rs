@@ -112,16 +112,12 @@ impl Fleet {
 }
 
 impl Leases {
-    fn library(&self) -> &crewlet_state::fleet_store::FleetStore {
-        &self.fleet_store
-    }
-
     fn has_no_waiter(&self) -> bool {
-        self.library().queued().waiters_and_queues().0 == 0
+        self.fleet_store.queued().waiters_and_queues().0 == 0
     }
 
     fn listens(&self) -> bool {
-        self.library().queued().waiters_and_queues().1 > 0
+        self.fleet_store.queued().waiters_and_queues().1 > 0
     }
 
     async fn list(&self, class: &str) -> Result<Vec<LeaseView>, LeaseError> {
@@ -432,7 +428,7 @@ async fn under_random_faults_there_is_one_holder_and_tokens_grow() {
 #[tokio::test(start_paused = true)]
 async fn acquire_with_full_queues_is_busy_only_if_it_must_wait() {
     let f = Fleet::new().await;
-    let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].library().queued().occupy_place(name)));
+    let crowd = |name| Vec::from_iter((0..256).map(|_| f.nodes[0].fleet_store.queued().occupy_place(name)));
     let _crowd = crowd("lock:a");
     let other_crowd = crowd("lock:b");
     let first = tokens(f.wait(0, ANN, SECOND).await).unwrap();

@@ -109,7 +109,7 @@ async fn late_offer_leaves_a_later_grant_of_the_same_holder_alone() {
     let offer = WaiterNotice::Offered(KnownVersion { revision, token: first, base: first - revision });
     let late = async {
         assert_eq!(f.acquire(0, ANN).await, Ok(first));
-        f.nodes[0].library().queued().tell(f.name.as_str(), &offer).await;
+        f.nodes[0].fleet_store.queued().tell(f.name.as_str(), &offer).await;
     };
     above(first, tokens(with_waiter(&f, 1, late).await));
     assert!(f.env.now() >= expiry);

@@ -84,7 +84,7 @@ async fn dead_node_delays_a_waiter_for_a_second_and_no_other_acquire() {
     let first = tokens(f.wait(0, ANN, WAIT_MAX).await).unwrap();
     f.env.sleep(TRIP).await;
     let dead = WaiterNotice::Waiting { node: "n3:1".to_owned(), since: Some(0), granted: 0 };
-    f.nodes[1].library().queued().tell(f.name.as_str(), &dead).await;
+    f.nodes[1].fleet_store.queued().tell(f.name.as_str(), &dead).await;
     let died = f.env.now();
     f.env.sleep(TRIP).await;
     assert_eq!(

@@ -365,7 +365,9 @@ async fn restart_of_the_broker_shows_and_no_counter_goes_back() {
 /// A method that is added without its counting would be missing from the metrics, and no other test would notice.
 #[test]
 fn public_method_of_a_slot_counts_itself_or_calls_one_that_does() {
-    let (mut paths, mut methods) = (vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src/slots")], Vec::new());
+    let engine = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut paths = vec![engine.join("src/slots"), engine.join("node/state/src/slots")];
+    let mut methods = Vec::new();
     let mut calls = BTreeSet::new();
     while let Some(path) = paths.pop() {
         if path.is_dir() {

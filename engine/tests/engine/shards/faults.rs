@@ -85,8 +85,9 @@ async fn crash_loop_that_never_takes_a_shard_costs_none() {
 
 #[tokio::test(start_paused = true)]
 async fn crash_loop_that_takes_its_share_costs_one_share() {
-    // A later life takes shards only if it outlasts the presence of the one before.
-    for (life, period, worked_later) in [(3, 3, 12), (3, 4, 12), (6, 10, 12), (20, 21, 9)] {
+    // A later life takes shards only if it outlasts the presence of the one before. In the last case, that presence ends at most
+    // 15 s into the life, whenever it was last renewed.
+    for (life, period, worked_later) in [(3, 3, 12), (3, 4, 12), (6, 10, 12), (25, 40, 9)] {
         let group = Group::new();
         let _members = group.three_with(12).await;
         let check = async {

@@ -142,7 +142,7 @@ pub enum WorkEnd {
 impl WorkEnd {
     /// The end of a seat whose lease is [lost](Lease::lost) just now.
     pub fn by_loss<S: Store>(lease: &Lease<S>, env: &Env) -> WorkEnd {
-        if env.now() >= lease.tenure().good_until() { WorkEnd::Expired } else { WorkEnd::Lost }
+        if env.now() >= lease.handle().good_until() { WorkEnd::Expired } else { WorkEnd::Lost }
     }
 }
 

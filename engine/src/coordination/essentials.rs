@@ -167,7 +167,7 @@ impl<S: Store> Coordination<S> {
         let request = Request { ttl: self.lease_ttl(), status: Some(status), ..Request::new(self.0.presence.name()) };
         let answer = Priority::Renewal.run(self.acquire_as(request)).await?;
         if let Acquire::Held(presence) = &answer {
-            *self.0.announced.lock() = Some(presence.tenure().clone());
+            *self.0.announced.lock() = Some(presence.handle().clone());
         }
         Ok(answer)
     }

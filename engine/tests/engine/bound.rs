@@ -25,12 +25,12 @@ async fn bound(seats: usize) -> (Pair, Lease, Vec<Lease>) {
     node.bind_seats(TTL * 20).await.unwrap();
     let presence = hold(node, "node:n1").await;
     let acquire =
-        async |number| match node.acquire_under(presence.tenure(), Request::new(format!("seat:{number}"))).await {
+        async |number| match node.acquire_under(presence.handle(), Request::new(format!("seat:{number}"))).await {
             Ok(Acquire::Held(seat)) => seat,
             _ => panic!("it is free"),
         };
     let seats: Vec<Lease> = join_all((0..seats).map(acquire)).await;
-    while !seats.iter().all(|seat| seat.tenure().seat_ttl().is_some()) {
+    while !seats.iter().all(|seat| seat.handle().seat_ttl().is_some()) {
         pair.env.sleep(SECOND / 10).await;
     }
     (pair, presence, seats)
@@ -111,11 +111,11 @@ async fn wait_that_began_before_the_bind_ends_with_the_presence() {
     let (Pair { env, links, nodes, .. }, presence, _) = Box::pin(bound(0)).await;
     links[0].choose(|call| if call.about == "node.n1" { Fault::Delay(TTL * 2) } else { Fault::None });
     env.sleep(TTL / 2).await;
-    let Ok(Acquire::Held(seat)) = nodes[0].acquire_under(presence.tenure(), Request::new("seat:a")).await else {
+    let Ok(Acquire::Held(seat)) = nodes[0].acquire_under(presence.handle(), Request::new("seat:a")).await else {
         panic!("it is free")
     };
     seat.lost().await;
-    assert_eq!(env.now(), presence.tenure().good_until());
+    assert_eq!(env.now(), presence.handle().good_until());
 }
 
 #[tokio::test(start_paused = true)]

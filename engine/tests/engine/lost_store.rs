@@ -113,7 +113,7 @@ async fn broker_without_its_data_is_a_final_error_until_a_new_handle_connects() 
     until_bucket_lost(async || budget.charge(1).await.map(drop)).await;
     // The holder learns of it at its next renewal, and not only at the end of its lease.
     held.lost().await;
-    assert!(env.now() < held.tenure().good_until());
+    assert!(env.now() < held.handle().good_until());
 
     let new_token = next_token(&connect(&broker).await).await;
     assert!(new_token > held.token());

@@ -291,7 +291,7 @@ async fn lease_whose_record_was_removed_since_its_renewal_is_lost_by_its_release
     let removed = async |name: &str| {
         let lease = node.wait_for(name, TTL).await.unwrap();
         let _stored =
-            duties.put(lease.tenure().resource().key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
+            duties.put(lease.handle().resource().key(), WriteContent::Removal, ExpectedRevision::Any).await.unwrap();
         assert!(lease.is_held());
         lease
     };
@@ -365,6 +365,8 @@ async fn restart_of_the_broker_shows_and_no_counter_goes_back() {
 /// A method that is added without its counting would be missing from the metrics, and no other test would notice.
 #[test]
 fn public_method_of_a_slot_counts_itself_or_calls_one_that_does() {
+    // The first two only open their bucket. The others are steps of operations in the node's crates, which count them.
+    const NO_OPERATIONS: [&str; 4] = ["longest_claim", "longest_window", "active_body_key", "overwrite"];
     let engine = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut paths = vec![engine.join("src/slots"), engine.join("node/state/src/slots")];
     let mut methods = Vec::new();
@@ -382,7 +384,7 @@ fn public_method_of_a_slot_counts_itself_or_calls_one_that_does() {
         }
         for rest in text.split("\n    pub async fn ").skip(1) {
             let (name, body) = (rest.split(['(', '<']).next().unwrap(), rest.split("\n    }\n").next().unwrap());
-            if !name.starts_with("open") {
+            if !name.starts_with("open") && !NO_OPERATIONS.contains(&name) {
                 methods.push((path.clone(), name.to_owned(), body.to_owned()));
             }
         }

@@ -89,7 +89,7 @@ async fn renewals_whose_replies_a_fast_leader_has_lost_are_repeated_before_half_
         let env = Env::seeded(1);
         let (_leader, held) = hold(&env, SEATS, Script { unanswered, ..Script::default() }).await;
         env.sleep(HEARTBEAT + SECOND * 6).await;
-        assert!(held.iter().all(|lease| env.now().since(lease.tenure().confirmed()) < HEARTBEAT), "{unanswered}");
+        assert!(held.iter().all(|lease| env.now().since(lease.handle().confirmed()) < HEARTBEAT), "{unanswered}");
     }
 }
 

@@ -97,7 +97,7 @@ pub async fn many_leases_under_a_presence_must_be_seats<S: Store>(t: Fixture<S>)
     let one = node(&t, "n1").await;
     let Acquire::Held(presence) = one.announce(json!({})).await.unwrap() else { panic!("it is free") };
     let requests = ["seat:a", "lock:a"].map(|name| Request { ttl: TTL, ..Request::new(name) });
-    let answers = one.acquire_all_under(presence.tenure(), requests).await;
+    let answers = one.acquire_all_under(presence.handle(), requests).await;
     assert!(matches!(answers[..], [Ok(Acquire::Held(_)), Err(Error::BadArgument(_))]));
 }
 
@@ -231,7 +231,7 @@ pub async fn lease_after_a_leap_of_the_clock_is_renewed_at_once<S: Store>(t: Fix
     let (ttl, name) = (Duration::from_secs(600), "worker:a");
     let one = node(&t, "n1").await;
     let Acquire::Held(lease) = one.acquire(name, ttl).await.unwrap() else { panic!("no other node asked") };
-    let until = lease.tenure().good_until();
+    let until = lease.handle().good_until();
     t.env.set_forward(ttl);
     assert!(!lease.is_held());
     eventually(&t.env, "the lease is renewed", || async { lease.is_held().then_some(()) }).await;

@@ -214,7 +214,7 @@ fn keeper<S: Store>(t: &Fixture<S>, node: &Node<S>) -> LeaseKeeper<FaultyStore<S
 pub async fn seat_whose_own_writes_fail_stops_before_its_record_ends<S: Store>(t: Fixture<S>) {
     let (node, rival) = (Node::open(&t, SHORT).await, Node::open(&t, SHORT).await);
     let presence = keeper(&t, &node).keep(node.announce(SHORT).await, SHORT);
-    let (began, seat) = (t.env.now(), node.bind(presence.tenure(), "seat:a").await);
+    let (began, seat) = (t.env.now(), node.bind(presence.handle(), "seat:a").await);
     node.fail(BucketVerb::Put, "seat.", Fault::DropRequest);
     let _kept = keeper(&t, &node).keep(seat.clone(), SHORT);
     eventually(&t.env, "the seat moves", || async { rival.takes(&t, &seat).await.then_some(()) }).await;

@@ -42,7 +42,7 @@ fn one_beat_after_the_store_went_back_ends_the_presence_and_frees_its_seats() {
         let (holder, copy) = (Holder::start(brokers).await, |of: &Path| of.with_extension("copy"));
         let (released, leases) = (holder.bind("seat:released").await, &holder.leases);
         while_stopped(brokers, |directory| run("cp", &[directory, &copy(directory)])).await;
-        let _released = definite(brokers, async || leases.release(released.tenure()).await).await;
+        let _released = definite(brokers, async || leases.release(released.handle()).await).await;
         let later = holder.bind("seat:later").await;
         while_stopped(brokers, |directory| {
             run("rm", &[directory]);
@@ -67,6 +67,6 @@ fn holder_that_sees_a_lower_age_gives_its_bound_seats_up() {
         jetstream.update_stream(&config, jetstream.deadline()).await.unwrap();
         holder.leases.names(&class("node")).await.unwrap();
         eventually(&brokers.env, "the seat ends", || async { (!seat.is_held()).then_some(()) }).await;
-        assert_eq!(holder.bind("seat:b").await.tenure().seat_ttl(), None);
+        assert_eq!(holder.bind("seat:b").await.handle().seat_ttl(), None);
     });
 }

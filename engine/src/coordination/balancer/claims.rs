@@ -151,7 +151,7 @@ impl<S: Store, W: Workload<S>> Balancer<S, W> {
     }
 
     fn start_work(&mut self, seat: String, claim_number: u64, lease: Lease<S>) {
-        let tenure = lease.tenure().clone();
+        let tenure = lease.handle().clone();
         let (state, ended) = self.workload.start(&seat, lease, self.releases.clone(), self.is_leaving);
         // The catalog may have changed during the claim.
         if !self.may_hold(&seat) {

@@ -112,9 +112,8 @@ impl<S: Store> Lease<S> {
         Ok(release? == ReleaseAnswer::Released)
     }
 
-    /// The underlying tenure, for [`Leases`](crate::lease::Leases).
-    #[doc(hidden)]
-    pub fn tenure(&self) -> &Tenure {
+    /// What [`acquire_under`](crate::Coordination::acquire_under) takes in place of this lease.
+    pub fn handle(&self) -> &Tenure {
         &self.tenure
     }
 

@@ -107,7 +107,7 @@ impl<S: Store> Workload<S> for ShardGrants {
     ) -> (Self::Held, BoxFuture<'static, WorkEnd>) {
         let first_phase = if is_leaving { ShardPhase::Recalled } else { ShardPhase::Held };
         let (held, phase) = watch::channel(first_phase);
-        let shard = Shard { tenure: lease.tenure().clone(), env: self.env.clone(), phase };
+        let shard = Shard { tenure: lease.handle().clone(), env: self.env.clone(), phase };
         // A program that has left takes no shard, and the drop gives it back.
         if !is_leaving {
             self.waiting.push(shard, self.env.now());

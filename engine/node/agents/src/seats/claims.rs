@@ -92,7 +92,7 @@ impl Workload<NodeStore> for SeatWorkload {
             seat.end(End::Voluntary);
         }
         tracing::info!(seat = handle, token = seat.token(), "seat_claimed");
-        let held = HeldSeat { seat: seat.clone(), lease: lease.tenure().clone() };
+        let held = HeldSeat { seat: seat.clone(), lease: lease.handle().clone() };
         let work = tasks::spawn(hold_seat(self.env.clone(), self.options.clone(), releases, lease, seat.clone()));
         let ended = async move {
             let ended = work.join().await;

@@ -23,7 +23,7 @@ pub(super) async fn hold_seat(
 ) -> WorkEnd {
     #[cfg(feature = "simulation")]
     if let Some(simulation) = crewlet_state::support::simulation::running() {
-        simulation.holds(&seat, lease.tenure());
+        simulation.holds(&seat, lease.handle());
     }
     // The worker gets a task of its own. Otherwise a busy worker would delay the fence.
     let mut worker = Box::pin(tasks::spawn(Priority::Work.run((options.worker)(seat.clone()))).join());

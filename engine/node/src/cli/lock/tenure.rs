@@ -22,7 +22,7 @@ impl Tenure {
     /// The end of the time to work, unless a renewal succeeds.
     pub(super) fn good_until(&self) -> Instant {
         match self {
-            Tenure::Direct(lease) => lease.tenure().good_until(),
+            Tenure::Direct(lease) => lease.handle().good_until(),
             Tenure::Remote(lease) => lease.good_until(),
         }
     }

@@ -114,7 +114,7 @@ pub enum Cause {
     },
     /// The record to write again is larger than the broker's current limit.
     TooLarge(Box<str>),
-    /// This bucket, which the process had opened, is gone with its records. Only a new handle creates it again.
+    /// This bucket, which the process had opened, is gone with its records. Only a handle that has not opened it yet creates it again.
     BucketLost(Box<str>),
     /// The bucket cannot be opened, for this reason: its settings are unsafe, or the account may not create it.
     BucketUnusable(Box<str>),
@@ -168,7 +168,10 @@ impl fmt::Display for Cause {
             Cause::Contended { rounds } => write!(f, "contended for {rounds} rounds"),
             Cause::TooLarge(what) => write!(f, "more than the broker takes: {what}"),
             Cause::BucketLost(bucket) => {
-                write!(f, "the brokers have lost the bucket {bucket} with its records. A new process creates it again")
+                write!(
+                    f,
+                    "the brokers have lost the bucket {bucket} with its records. A new process that uses it creates it again"
+                )
             }
             Cause::BucketUnusable(why) => f.write_str(why),
             Cause::LaterProtocol(protocol) => {

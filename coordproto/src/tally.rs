@@ -308,10 +308,7 @@ pub(crate) fn spend_in(slot: &WindowSpend, window: &Window) -> WindowSpend {
 
 fn window_usage(record: Option<&BudgetRecord>, windows: &Windows, period: Period) -> WindowUsage {
     let asked = windows[period];
-    let slot = match record {
-        Some(record) => spend_in(&record.slots[period], &asked),
-        None => WindowSpend::none(asked.label),
-    };
+    let slot = record.map_or_else(|| WindowSpend::none(asked.label), |record| spend_in(&record.slots[period], &asked));
     // A node whose clock is ahead may have moved the record to a later window.
     let window = if slot.label == asked.label { asked } else { windows.zone().window(slot.label) };
     WindowUsage { window, spent: slot.spent, reserved: 0, refused_at: slot.refused_at }

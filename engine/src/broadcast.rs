@@ -125,6 +125,7 @@ impl Broadcast {
     }
 
     /// Loses some of the messages that it sends in memory.
+    #[cfg(feature = "simulation")]
     pub(crate) fn losing(mut self, loses: LosesMessage) -> Broadcast {
         if let BroadcastMedium::Memory(listeners) = &mut self.medium {
             listeners.loses = Some(loses);

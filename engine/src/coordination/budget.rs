@@ -116,7 +116,7 @@ impl<S: Store> OpenBudget<S> {
         let caps = Caps { org: ceilings(&self.total)?, seat: ceilings(&self.of_each_account)? };
         let prefix = KeyPrefix::budget(&self.name)?;
         let slot = self.coordination.0.records.budgets_bucket.clone();
-        let bucket = slot.open().await?.clone();
+        let bucket = slot.bucket().await?.clone();
         let shared = SharedBudget {
             zone_key: prefix.key(&Key::parse(ZONE_KEY)?),
             ids: ChargeIds::below(slot.clone(), prefix.clone()),

@@ -64,7 +64,7 @@ impl<S: Store> RateValve<S> {
     }
 
     /// Counts one in the window of `name` at `now`. Takes two requests, or one if the limit is reached. A limit of 0 and
-    /// a window of length 0 always refuse, without a request.
+    /// a window of length 0 always refuse, and send nothing once the bucket is open.
     ///
     /// # Errors
     /// An empty or too long name, or a window above [`RateValve::longest_window`], before anything is sent. Unknown,

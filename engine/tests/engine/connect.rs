@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use coordproto::answer::Cause;
 use engine::broker::{ClusterOptions, EmbeddedCluster, Tls};
 use engine::env::Env;
 use engine::slots::rate::Permit;
 use engine::{Error, connect_to};
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use kit::Authority;
 
@@ -53,6 +55,25 @@ async fn handle_opens_each_bucket_at_its_first_use() {
     let node = connect_to(broker.access().clone()).all_buckets().await.unwrap();
     assert_eq!(node.holder("lock:report").await.unwrap().unwrap().epoch, lease.token());
     assert_eq!(streams(&broker).await, 24);
+}
+
+#[tokio::test]
+async fn first_use_without_a_connection_is_unknown_at_once() {
+    let env = Env::system();
+    let broker = broker().await;
+    let program = connect_to(broker.access().clone()).await.unwrap();
+    broker.members()[0].kill().await.unwrap();
+    let by = env.now() + Duration::from_secs(60);
+    while program.broadcast().is_connected() {
+        assert!(env.now() < by, "the connection stays");
+        env.sleep(Duration::from_millis(10)).await;
+    }
+
+    let permit = program.rate().allow("mail", 1, Duration::from_secs(1), program.now()).now_or_never();
+    let budget = program.budget("models", "UTC").into_future().now_or_never();
+    for error in [permit.unwrap().unwrap_err().into(), budget.unwrap().map(drop).unwrap_err()] {
+        assert!(matches!(&error, Error::Unknown(unknown) if unknown.cause == Cause::Disconnected), "{error}");
+    }
 }
 
 #[tokio::test]

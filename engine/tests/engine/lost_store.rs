@@ -118,4 +118,11 @@ async fn broker_without_its_data_is_a_final_error_until_a_new_handle_connects() 
     let new_token = next_token(&connect(&broker).await).await;
     assert!(new_token > held.token());
     assert!(next_token(&program).await > new_token, "the old handle uses the new buckets");
+    until_bucket_lost(async || budget.charge(1).await.map(drop)).await;
+    connect(&broker).await.budget("models", "UTC").await.unwrap();
+    let by = env.now() + PATIENCE;
+    while let Err(error) = budget.charge(1).await {
+        assert!(env.now() < by, "{error}");
+        env.sleep(Duration::from_millis(100)).await;
+    }
 }

@@ -21,6 +21,9 @@
 //! One loop owns the state. It runs every request in the background and reacts to the result, so a slow store never
 //! blocks it. A [`Workload`] says what a held seat does.
 //!
+//! The placer's functions over collections are `#[inline]`, so that only a program with shards compiles them. They are a
+//! tenth of this crate's code in a debug build.
+//!
 //! Uses [`coordproto::placement`]. Protocol: `docs/internals/shards.md`. Tests: `engine/tests/engine/shards.rs`,
 //! `engine/node/src/tests/seats.rs`.
 

@@ -49,6 +49,7 @@ pub(super) struct OwnCatalog {
 }
 
 impl OwnCatalog {
+    #[inline]
     pub(super) fn new(seats: Arc<dyn SeatCatalog>) -> OwnCatalog {
         let mut hasher = HighwayHasher::default();
         for seat in seats.seats() {
@@ -58,6 +59,7 @@ impl OwnCatalog {
     }
 
     /// The catalog in parts that each fit a message. An empty catalog has one part.
+    #[inline]
     pub(super) fn parts(&self) -> Vec<CatalogPart> {
         let seats = self.seats.seats().map(|(seat, placement)| (seat.to_owned(), placement.clone()));
         let batches = batches(seats, |(seat, _)| seat);
@@ -75,6 +77,7 @@ pub(super) struct PartialCatalog {
 
 impl PartialCatalog {
     /// Adds a part, and returns the catalog once it is complete.
+    #[inline]
     pub(super) fn add(&mut self, part: CatalogPart) -> Option<Arc<dyn SeatCatalog>> {
         self.parts.insert(part.index, part.seats);
         if self.parts.len() < part.parts {

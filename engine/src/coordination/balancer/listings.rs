@@ -82,6 +82,7 @@ impl PlacerListings {
 
 impl Placer {
     /// The nodes that may not hold all the seats that the map shows for them.
+    #[inline]
     fn doubted_holders(&self, present: &BTreeSet<String>, ttl: Duration, now: Instant) -> Vec<&str> {
         let is_doubted = |node: &str, held: usize| {
             // A presence can go on without its seats: the next process has the same name, or a report of a release is lost.
@@ -104,6 +105,7 @@ impl Placer {
 
     /// The time until the next listing can find that a lease of a doubted holder has ended. A lease that was listed at its very
     /// end gets the shortest pause.
+    #[inline]
     fn time_to_next_end(&self, present: &BTreeSet<String>, ttl: Duration, now: Instant) -> Option<Duration> {
         let doubted = self.doubted_holders(present, ttl, now);
         let ends = doubted.into_iter().filter_map(|node| self.listings.lease_ends.get(node));

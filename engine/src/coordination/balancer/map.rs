@@ -59,6 +59,7 @@ pub(super) struct NodeSeats {
 }
 
 impl NodeSeats {
+    #[inline]
     fn with_state(&mut self, state: SeatState) -> &mut BTreeSet<String> {
         match state {
             SeatState::Free => &mut self.free,
@@ -74,10 +75,12 @@ impl SeatClass {
         self.by_node.get(node).map_or(0, |seats| seats.held.len())
     }
 
+    #[inline]
     fn add(&mut self, seat: &str, location: &SeatLocation) {
         self.by_node.entry(location.node.clone()).or_default().with_state(location.state).insert(seat.to_owned());
     }
 
+    #[inline]
     fn remove(&mut self, seat: &str, location: &SeatLocation) {
         let Some(seats) = self.by_node.get_mut(&location.node) else { return };
         seats.with_state(location.state).remove(seat);
@@ -98,6 +101,7 @@ pub(super) struct SeatMap {
 }
 
 impl SeatMap {
+    #[inline]
     pub(super) fn new(catalogs: NodeCatalogs, mut locations: HashMap<String, SeatLocation>) -> SeatMap {
         let mut map = SeatMap::default();
         let mut class_indexes = BTreeMap::new();
@@ -129,6 +133,7 @@ impl SeatMap {
     }
 
     /// Sorts the seats into the classes of other catalogs.
+    #[inline]
     pub(super) fn follow(&mut self, catalogs: NodeCatalogs) {
         if self.catalogs != catalogs {
             *self = SeatMap::new(catalogs, std::mem::take(&mut self.locations));
@@ -136,6 +141,7 @@ impl SeatMap {
     }
 
     /// Replaces the holders with those of a listing. A free seat keeps its last holder, and a recalled one its state.
+    #[inline]
     pub(super) fn replace_holders(&mut self, mut listed: HashMap<String, SeatLocation>) {
         for (seat, known) in std::mem::take(&mut self.locations) {
             match listed.get_mut(&seat) {
@@ -151,6 +157,7 @@ impl SeatMap {
         *self = SeatMap::new(std::mem::take(&mut self.catalogs), listed);
     }
 
+    #[inline]
     fn set(&mut self, seat: &str, location: SeatLocation) {
         let Some(class) = self.class_of.get(seat).map(|index| &mut self.classes[*index]) else {
             match location.state {
@@ -167,6 +174,7 @@ impl SeatMap {
     }
 
     /// Notes an offer, a recall or a release. The last two count only for the node that has the seat.
+    #[inline]
     pub(super) fn note(&mut self, seat: &str, location: SeatLocation) {
         let is_with_node = |known: &SeatLocation| known.node == location.node && known.state != SeatState::Free;
         if location.state == SeatState::Held || self.locations.get(seat).is_some_and(is_with_node) {
@@ -175,6 +183,7 @@ impl SeatMap {
     }
 
     /// The seats that a node holds, also the recalled ones.
+    #[inline]
     pub(super) fn seats_of(&self, node: &str) -> Vec<String> {
         let of_node =
             self.locations.iter().filter(|(_, location)| location.state != SeatState::Free && location.node == node);
@@ -182,6 +191,7 @@ impl SeatMap {
     }
 
     /// How many named seats each holder has, also the recalled ones.
+    #[inline]
     pub(super) fn holders(&self) -> BTreeMap<&str, usize> {
         let mut counts = BTreeMap::new();
         for (node, seats) in self.classes.iter().flat_map(|class| &class.by_node) {

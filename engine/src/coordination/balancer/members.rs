@@ -44,6 +44,7 @@ struct ShortLifeStreak {
 
 impl ShortLives {
     /// Notes the end of a node's presence.
+    #[inline]
     pub(super) fn note_end(&mut self, id: &str, member: &ReportingNode) {
         self.by_node.retain(|_, streak| member.heard_at.since(streak.heard_at) < SHORT_LIFE_MEMORY);
         if member.is_new_taker() {
@@ -171,6 +172,7 @@ impl OpenOrder {
 }
 
 /// The live nodes, in the order of their ids. The placer has waited for nodes until `expected_nodes_until`.
+#[inline]
 pub(super) fn candidates(
     members: &BTreeMap<String, ReportingNode>,
     now: Instant,

@@ -176,6 +176,7 @@ pub(super) fn batches<T>(items: impl IntoIterator<Item = T>, name_of: impl Fn(&T
 }
 
 impl BalancerMessage {
+    #[inline]
     fn encode(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("it has a JSON form")
     }

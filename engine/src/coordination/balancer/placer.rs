@@ -71,6 +71,7 @@ struct RequestedCatalog {
 }
 
 impl Placer {
+    #[inline]
     pub(super) fn new(
         term: u64,
         reports: BalancerInbox,
@@ -94,6 +95,7 @@ impl Placer {
     }
 
     /// Notes that a node was offered these seats, has recalled them, or has returned them.
+    #[inline]
     pub(super) fn note(&mut self, node: &str, seats: &[String], state: SeatState) {
         for seat in seats {
             let location = SeatLocation { node: node.to_owned(), state };
@@ -110,6 +112,7 @@ impl Placer {
     }
 
     /// Frees the seats of the nodes whose presence has ended. They were bound to it or renewed with it, so they end with it.
+    #[inline]
     pub(super) fn follow_presences(&mut self, before: &BTreeSet<String>, present: &BTreeSet<String>) {
         for node in before.difference(present) {
             let seats = self.map.as_ref().map(|map| map.seats_of(node)).unwrap_or_default();
@@ -124,6 +127,7 @@ impl Placer {
     }
 
     /// Whether a node should send this catalog. Of many nodes with the same one, only one in each tick does.
+    #[inline]
     fn requests_catalog(&mut self, digest: CatalogDigest, own: Option<&OwnCatalog>, now: Instant) -> bool {
         if let Some(own) = own.filter(|own| own.digest == digest) {
             self.catalogs.insert(digest, own.seats.clone());
@@ -139,6 +143,7 @@ impl Placer {
     }
 
     /// The known catalogs of the nodes that may take seats.
+    #[inline]
     pub(super) fn live_catalogs(&self) -> NodeCatalogs {
         let mut by_digest = BTreeMap::new();
         let mut newest = None;
@@ -159,6 +164,7 @@ impl Placer {
     }
 
     /// The orders for the nodes, as far as the map allows.
+    #[inline]
     fn orders(&mut self, now: Instant, rotation: u64) -> BTreeMap<String, PlacerOrder> {
         let catalogs = self.live_catalogs();
         let catalogs_differ = catalogs.by_digest.len() > 1;

@@ -47,6 +47,7 @@ pub(super) struct PlanRules {
 }
 
 /// The orders, by node.
+#[inline]
 pub(super) fn plan(map: &SeatMap, candidates: &[CandidateNode<'_>], rules: PlanRules) -> BTreeMap<String, PlacerOrder> {
     let mut classes: Vec<_> = map.classes.iter().map(|class| (class, sharers_of(class, candidates))).collect();
     // Seats with few possible holders go first, and the others even out the loads.
@@ -76,6 +77,7 @@ pub(super) fn plan(map: &SeatMap, candidates: &[CandidateNode<'_>], rules: PlanR
 type NodeIndex = usize;
 
 /// The nodes that share a class.
+#[inline]
 fn sharers_of(class: &SeatClass, candidates: &[CandidateNode<'_>]) -> Vec<NodeIndex> {
     let with_standing = |standings: &[NodeStanding]| {
         let may_hold = |CandidateNode { id, status, standing, .. }: &CandidateNode<'_>| {
@@ -116,6 +118,7 @@ struct MovePlanner<'a> {
 }
 
 impl<'a> MovePlanner<'a> {
+    #[inline]
     fn new(map: &'a SeatMap, candidates: &'a [CandidateNode<'a>], rules: PlanRules) -> MovePlanner<'a> {
         let index_of: HashMap<&str, NodeIndex> = candidates.iter().map(|candidate| candidate.id).zip(0..).collect();
         let mut loads = HashMap::new();
@@ -131,6 +134,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Computes the shares of a class, and how far each sharer is from its own.
+    #[inline]
     fn share_gaps(&mut self, class: &'a SeatClass, sharers: &[NodeIndex]) -> Vec<ShareGap> {
         let mut sharers = sharers.to_vec();
         // The first sharers get the remainder, so those with the fewest seats so far go first.
@@ -154,6 +158,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Recalls the seats of withdrawn nodes, if another node can take them.
+    #[inline]
     fn recall_withdrawn(&mut self, class: &SeatClass, gaps: &[ShareGap]) {
         let candidates = self.candidates;
         if gaps.iter().all(|gap| candidates[gap.node].standing == NodeStanding::Expected) {
@@ -169,6 +174,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Recalls the surplus that the nodes below their share ask for now.
+    #[inline]
     fn recall_surplus(&mut self, class: &SeatClass, gaps: &[ShareGap]) {
         let candidates = self.candidates;
         let is_taking = |gap: &&ShareGap| candidates[gap.node].standing != NodeStanding::Expected;
@@ -204,6 +210,7 @@ impl<'a> MovePlanner<'a> {
         }
     }
 
+    #[inline]
     fn recall_from(&mut self, node: NodeIndex, class: &SeatClass, count: usize) {
         let CandidateNode { id, status, .. } = &self.candidates[node];
         let recalls = self.drafts.get(&node).map_or(0, |draft| draft.recalls);
@@ -220,6 +227,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// Gives out the free seats: first to their last holders, and then each to the node that lacks the most.
+    #[inline]
     fn offer(&mut self, class: &SeatClass, gaps: &mut [ShareGap]) {
         if class.by_node.values().all(|seats| seats.free.is_empty()) {
             return;
@@ -255,6 +263,7 @@ impl<'a> MovePlanner<'a> {
     }
 
     /// The seat stays free for a later plan if the node cannot take it yet.
+    #[inline]
     fn offer_to(&mut self, gap: &mut ShareGap, seat: &str) {
         gap.missing -= 1;
         let candidate = &self.candidates[gap.node];

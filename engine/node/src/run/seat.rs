@@ -99,7 +99,7 @@ impl SeatWorker {
             return;
         }
         let start_up = start_own_servers(brakes, &self.mcp_servers, handle, self.runtime.current().as_deref()).await;
-        unless(start_up, self.inboxes.work(seat, &self.agents)).await;
+        unless(start_up, self.inboxes.work_with_agents(seat, &self.agents)).await;
         Box::pin(self.mcp_servers.stop_own(handle, seat.fenced())).await;
         brakes.end(handle).await;
     }

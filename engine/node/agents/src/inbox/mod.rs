@@ -49,6 +49,7 @@ use crewlet_state::support::race::unless;
 use engine::backoff::Backoff;
 use engine::env::Env;
 use engine::failover;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -122,6 +123,13 @@ impl Inboxes {
     /// Gives a held seat its deliveries, until the node gives the seat up.
     ///
     /// After a voluntary end it finishes the running turns. After a fenced one it drops them at once.
+    // A future is compiled by the crate that erases its type. This one is optimised for speed, and the node's crate is not.
+    #[inline(never)]
+    pub fn work_with_agents<'a>(&'a self, seat: &'a Seat, agents: &'a Agents) -> BoxFuture<'a, ()> {
+        Box::pin(self.work(seat, agents))
+    }
+
+    /// As [`Inboxes::work_with_agents`], with any agent.
     pub async fn work(&self, seat: &Seat, agent: &impl Agent) {
         let InboxesInner { env, fleet_store, runtime, waits, wakers, listeners, .. } = &*self.0;
         let waker = Arc::new(InboxWaker::default());

@@ -32,7 +32,7 @@ async fn client(node: &Node) -> FleetStore {
 }
 
 /// Waits until every bucket has `count` current replicas, all on these members.
-async fn replicated(node: &Node, count: usize, members: &[&str]) {
+pub(crate) async fn replicated(node: &Node, count: usize, members: &[&str]) {
     let client = client(node).await;
     node.eventually(async || {
         let buckets = client.nats().unwrap().replicas().await.map_err(|error| error.to_string())?;

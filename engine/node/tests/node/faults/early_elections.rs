@@ -4,6 +4,7 @@ use reqwest::Method;
 
 use super::elections::{ask, lead};
 use super::*;
+use crate::members::replicated;
 
 /// The buckets of a claim.
 const BUCKETS: [&str; 3] = ["leases", "duties", "epochs"];
@@ -51,6 +52,8 @@ async fn frozen_leader_is_replaced_on_request() {
 async fn leader_that_dies_after_a_false_alarm_is_replaced_beside_a_frozen_member() {
     let dir = tempfile::tempdir().unwrap();
     let nodes = fleet(dir.path(), 5, 45).start_all().await;
+    // A new bucket has three replicas at first, and the two members that are lost could be two of them.
+    replicated(&nodes[0], 5, &["n1", "n2", "n3", "n4", "n5"]).await;
     lead(&nodes[0], &BUCKETS).await;
     let env = &nodes[0].env;
     let brokers = Vec::from_iter(nodes.iter().map(|node| node.broker_pid().unwrap()));
